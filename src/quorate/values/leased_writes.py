@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from quorate.values.elements.changes import (
+    ADD,
+    ASSIGN,
     EXCHANGE,
     GUARDS,
     LOCK_SOURCE,
@@ -26,6 +28,14 @@ def needs_lease(changes: tuple[Change, ...]) -> bool:
     if adopts_tree(changes):
         return is_conditional(changes)
     return bool(first.conditions) and (first.name == EXPIRY or first.name[:1] == SORTED_SET)
+
+
+def depends_on_condition(changes: tuple[Change, ...]) -> bool:
+    """True for ZADD with NX, XX, GT or LT, and for a write that requires its key to be absent or unchanged."""
+    first = changes[0]
+    if first.action in (ASSIGN, ADD):
+        return bool(first.conditions) and first.name[:1] == SORTED_SET
+    return is_conditional(changes)
 
 
 def takes_data(changes: tuple[Change, ...]) -> bool:

@@ -100,6 +100,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "channels",
             "workers",
             "one-fault",
+            "claims",
             "spares",
             "peak",
         ]
@@ -113,6 +114,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "workers: databases on hosts whose workers join and leave. "
     "one-fault: every reply equals a single Redis's, while one host at a time is faulty. "
     "spares: the same, while faulty hosts are replaced automatically. "
+    "claims: clients race for the same numbers, members and keys, under the same faults. "
     "peak: more requests than the nodes can serve, from clients that time out and retry.",
 )
 @click.option(

@@ -59,6 +59,7 @@ from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
+from quorate_testing.sim.one_fault.claims import ClaimSimulation
 from quorate_testing.sim.one_fault.dead_hosts import SpareSimulation
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
 from quorate_testing.sim.peak.front_ends import start_idle_servers
@@ -540,6 +541,7 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "channels": ChannelSimulation,
     "workers": WorkerSimulation,
     "one-fault": OneFaultSimulation,
+    "claims": ClaimSimulation,
     "spares": SpareSimulation,
     "peak": PeakSimulation,
 }

@@ -98,9 +98,22 @@ class Peers:
         """
         if not self._returning_until_ms:
             return self._sort_by_health(members, self.detector.slow)
+        return self._sort_by_health(members, dict.fromkeys(self._returning(), 1) | self.detector.slow)
+
+    def in_steady_order(self, members: tuple[int, ...]) -> list[int]:
+        """Like `in_order`, but a member that is slow or briefly silent keeps its place: nodes disagree on that."""
+        ordered = [member for member in members if member not in self.disconnected]
+        suspects = self.detector.suspects
+        bootstrapping = self.detector.bootstrapping
+        if suspects or bootstrapping or self._returning_until_ms:
+            returning = self._returning()
+            ordered.sort(key=lambda member: (member in suspects, member in bootstrapping, member in returning))
+        return ordered
+
+    def _returning(self) -> dict[int, float]:
         now_ms = self._ports.clock.monotonic_ms()
         self._returning_until_ms = {one: end_ms for one, end_ms in self._returning_until_ms.items() if end_ms > now_ms}
-        return self._sort_by_health(members, dict.fromkeys(self._returning_until_ms, 1) | self.detector.slow)
+        return self._returning_until_ms
 
     def note_return(self, member: int) -> None:
         """Note that a lost connection is back. That matters only in a ring that has fallbacks."""

@@ -6,8 +6,8 @@ before the first event. The coordinator then computes the replies again, and wri
 missed values and corrects the TTL. The second event skips members that another write has replaced or removed since.
 
 The reply to an assignment or DEL depends on which write came first, and clocks cannot tell a missed write from a
-concurrent one. So only the key's first replica skips the read for these commands, and counts the other write as
-earlier. Other coordinators read first, and keep their replies.
+concurrent one. So only the key's first replica skips the read for these commands. The missed write counts as earlier,
+unless it may have got the same reply (`values.crdt.claims`).
 
 Special cases:
 - Another write may replace the first event, and reach a replica before it. The first event then counts as earlier, and
@@ -17,8 +17,8 @@ Special cases:
 - The first event may reach a replica early, as a hint or a repair. Say it overwrites a field, and the missed write has
   removed that field. The replica's record then does not show which of the two has removed the old value. If the reply
   depends on that, it is unknown.
-- A write that has read first can still race with a put. The write then counts as later than the put, and is corrected
-  in the same way.
+- A write that has read first can still race with another. It then counts as the later one, and is corrected in the same
+  way.
 - A request that should have been refused, such as an increment of text, is already stored, and a read may have seen it.
   So its outcome is unknown, and it loses to the write that it missed. This is rare, because a coordinator reads first
   after any sign of a failure.
@@ -153,9 +153,7 @@ class UncorrectedWrite:
         self.built_on = built_on
         self.sent = sent
         self.replies = replies
-        self.has_read = False
-        """True if the coordinator read first, so that any write it missed is concurrent."""
-        self.rivals: Collection[int] = ()
+        self.remote_members: Collection[int] = ()
         """The cluster members in other regions. They may have acknowledged writes that have not arrived here yet."""
 
     def complete(
@@ -180,7 +178,7 @@ class UncorrectedWrite:
             assert isinstance(first, tuple), "a request that is refused waits for a read"
             if resets := [record for record in held if self._is_replaced_in(record, changes)]:
                 has_missed_more = any(writes_after(record.clock, self.sent.clock) > 1 for record in resets)
-                replies[place] = None if has_missed_more and not self.has_read else first
+                replies[place] = None if has_missed_more else first
             elif isinstance(reply, tuple):
                 is_certain = reply == other_replies[place]
                 replies[place] = self._choose_outcomes(changes, first, reply, held, before) if is_certain else None
@@ -219,8 +217,8 @@ class UncorrectedWrite:
         self, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: WriteRules
     ) -> list[Reply] | None:
         """The replies if the missed writes have removed all that the first event replaced. None if the records show
-        what they have removed, as they always do for counters, or if those writes were concurrent anyway."""
-        if self.has_read or requests[0][0].action == ADD:
+        what they have removed, as they always do for counters."""
+        if requests[0][0].action == ADD:
             return None
         shown = self.sent.clock
         for record in held:
@@ -237,7 +235,7 @@ class UncorrectedWrite:
         # A later write replaces the event's TTL element. A DEL has none, and its tombstone may lose to an earlier one.
         is_latest = is_delete or any(self._is_own(one.dot) for one in expiry_elements(record.elements))
         return is_latest and any(
-            counter > shown.get(actor, 0) and actor != self.dot[0] and member_of(actor) not in self.rivals
+            counter > shown.get(actor, 0) and actor != self.dot[0] and member_of(actor) not in self.remote_members
             for actor, counter in record.clock.items()
         )
 
@@ -352,8 +350,8 @@ class UncorrectedWrite:
 
         If two coordinators add the same member concurrently, each learns of the other's write, and both clients could
         be told that it already existed. So `first` is kept if all missed writes came after this write. Timestamps
-        decide that order only for writes from other regions (`rivals`). Within this region they cannot be trusted: with
-        clock skew, a write can have a later timestamp and yet have finished earlier.
+        decide that order only for writes from other regions (`remote_members`). Within this region they cannot be
+        trusted: with clock skew, a write can have a later timestamp and yet have finished earlier.
         """
         outcomes = list(informed)
         for place, change in enumerate(changes):
@@ -365,4 +363,4 @@ class UncorrectedWrite:
         return tuple(outcomes)
 
     def _precedes_remote_write(self, actor: Actor, time: int) -> bool:
-        return member_of(actor) in self.rivals and (self.time, self.dot[0]) < (time, actor)
+        return member_of(actor) in self.remote_members and (self.time, self.dot[0]) < (time, actor)

@@ -49,7 +49,7 @@ from quorate.values.elements.elements import has_data_elements, latest_time
 from quorate.values.elements.merge import clock_excluding
 from quorate.values.versions.attempts import has_operation, is_retry_of, latest_of, lists_as_ended
 from quorate.values.versions.contexts import context_of
-from quorate.values.versions.ended_entries import is_forward_id
+from quorate.values.versions.ended_entries import is_forward_id, nothing_deleted_entry
 
 
 def context_to_replace(own: Sibling, record: Record, last_write_wins: bool, elements_follow: bool) -> Context | None:
@@ -115,10 +115,20 @@ def conflict_report(
     others = context_to_replace(put, merged, last_write_wins, elements_follow)
     if others is None:
         return None
-    if has_data_elements(merged.elements) and _may_be_built_on(put, held, last_write_wins):
+    is_built_on = has_data_elements(merged.elements) and _may_be_built_on(put, held, last_write_wins)
+    if is_built_on or _has_rival_delete(own, held):
         # Report the put's own operation id (even 0) as ended, so that its coordinator skips the second round.
         others = replace(others, ended=latest_of((*others.ended, put.operation)))
     return others, b""
+
+
+def _has_rival_delete(own: Record, held: Record) -> bool:
+    """True if `own` is a repeated DEL that has found its key, and `held` has another delete, which may have too."""
+    put = own.siblings[0]
+    if put.kind != TOMBSTONE or not is_forward_id(put.operation) or nothing_deleted_entry(put.operation) in put.ended:
+        return False
+    others = [one for one in held.siblings if one.kind == TOMBSTONE and one.operation != put.operation]
+    return any(not covers(own.clock, *one.dot) for one in others)
 
 
 def _may_be_built_on(own: Sibling, held: Record, last_write_wins: bool) -> bool:

@@ -58,6 +58,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "channels",
         "workers",
         "one-fault",
+        "claims",
         "spares",
         "peak",
     ] = "storage"
@@ -67,8 +68,8 @@ class SimOptions(msgspec.Struct, frozen=True):
     (`limits`). `leases`: reads at a leader that is cut off or paused (`leases`). `channels`: pub/sub while members
     change (`channels`). `workers`: databases on hosts whose workers join and leave (`workers`). `one-fault`: every
     reply equals a single Redis's, while one host at a time is faulty (`one_fault`). `spares`: the same, while
-    faulty hosts are replaced automatically. `peak`: more requests than the nodes can serve, from clients that time
-    out and retry (`peak`)."""
+    faulty hosts are replaced automatically. `claims`: clients race for the same numbers, members and keys, under the
+    same faults. `peak`: more requests than the nodes can serve, from clients that time out and retry (`peak`)."""
     features: tuple[str, ...] = ()
     """The parts of the mixed, transactions or peak workload to run; empty: the seed chooses."""
     level: int = 0

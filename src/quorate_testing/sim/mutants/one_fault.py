@@ -5,16 +5,20 @@ from __future__ import annotations
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.node.common.parts.indirect_requests import IndirectRequests
 from quorate.node.common.parts.outages import Outages
+from quorate.values.crdt.claims import Rivals
 from quorate.values.plain import second_round
 from quorate.values.versions import algebra
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
+from quorate_testing.sim.one_fault import claims
 from quorate_testing.sim.one_fault.clients import CHECK_NAME
 
 _PAUSES = SimOptions(workload="one-fault", seconds=20, faults=("pause",))
 _CUTS = SimOptions(workload="one-fault", seconds=20, faults=("isolate",))
 _LOSSES = SimOptions(workload="one-fault", seconds=10, faults=("loss",))
+_RACES = SimOptions(workload="claims", seconds=20, faults=("pause", "loss", "flap"))
+_WHY_RACES = "only there do clients race for the same replies while a majority is reachable"
 _WHY = "the other workloads allow what several faults can cause"
 
 
@@ -44,3 +48,8 @@ def a_host_is_its_own_fallback(patches: Patches) -> None:
 @mutant("A host that loses packets takes silent replicas for a partition.", (CHECK_NAME,), _LOSSES, _WHY)
 def a_lossy_host_counts_fallbacks(patches: Patches) -> None:
     patches.replace(IndirectRequests, "is_confirmed_gone", lambda self, member, began_ms: True)
+
+
+@mutant("A claim gets its reply although a replica holds a rival.", (claims.CHECK_NAME,), _RACES, _WHY_RACES)
+def a_claim_ignores_its_rivals(patches: Patches) -> None:
+    patches.replace(Rivals, "_is_unseen", lambda self, actor, counter: False)

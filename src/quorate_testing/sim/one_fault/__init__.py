@@ -1,5 +1,6 @@
 """The one-fault workload: while one host at a time is faulty, every reply must equal a single Redis's.
 
 Read `clients` first: it is the whole check, and the trial on real processes shares it. `commands` draws its commands,
-`single_redis` gives the right replies in the simulator, and `run` injects the faults.
+`single_redis` gives the right replies in the simulator, and `run` injects the faults. In `claims`, clients race
+for the same keys under those faults.
 """

@@ -10,7 +10,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from quorate.base import steps
 from quorate.base.limits import (
@@ -64,6 +64,18 @@ _LOSS_MAX_MS: Final = 8_000
 """Clients stay busy while a link is bad, so a longer fault would fill the run."""
 
 
+class JudgingClients(Protocol):
+    """Clients that check their own replies."""
+
+    is_stopping: bool
+    counts: Counter[str]
+    violations: list[Violation]
+
+    async def run_client(self, rng: SeededRng) -> None: ...
+
+    def check_availability(self) -> None: ...
+
+
 class OneFaultSimulation:
     """One run, built from its seed. It is also the `World` of its clients."""
 
@@ -94,7 +106,7 @@ class OneFaultSimulation:
             level=options.level,
         )
         self._ports = RedisPorts(self.cluster, as_redis)
-        self._clients = Clients(self, as_redis)
+        self._clients: JudgingClients = Clients(self, as_redis)
         self._has_crowds = has_bursts(streams, options)
         self._faulty: list[int] = []
         self._unreachable: list[int] = []

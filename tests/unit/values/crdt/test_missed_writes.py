@@ -32,7 +32,7 @@ def keeps_its_reply(own: UncorrectedWrite, other: UncorrectedWrite, change: Chan
 @pytest.mark.parametrize("change", ADD_ELEMENT_CHANGES)
 def test_only_the_earlier_of_two_concurrent_adds_reports_the_element_as_new(change: Change) -> None:
     early, late = make_first_event(1, 1_000, change), make_first_event(2, 1_001, change)
-    early.rivals, late.rivals = [2], [1]
+    early.remote_members, late.remote_members = [2], [1]
     assert keeps_its_reply(early, late, change)
     assert not keeps_its_reply(late, early, change)
 

@@ -2,8 +2,8 @@
 
 One write of a counter or collection (`node.available.merging.operation`) serves several requests. The write drops the
 requests that this module refuses, and continues with the others. If the key is busy or its replicas are slow, every
-request that needs a lease is refused. If no majority is reachable, the write refuses pops, GETDEL, moves, and any edits
-that last-write-wins could lose.
+request that needs a lease is refused. If no majority is reachable, the write refuses pops, GETDEL, moves, conditional
+writes such as ZADD NX, and any edits that last-write-wins could lose.
 
 A *read-and-reset* is a GETSET of a counter. It also needs a majority. With several regions, it is dropped from the
 write, and tried again once the key's first region has granted a lease (`node.available.leases.first_region`).
@@ -20,12 +20,16 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.values.elements.changes import CLEAR, EXCHANGE, LOCK_SOURCE, PATCH, REQUIRE_UNCHANGED, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.leased_writes import may_read_and_reset, needs_lease, takes_data
+from quorate.values.leased_writes import depends_on_condition, may_read_and_reset, needs_lease, takes_data
 from quorate.values.requests import PutRequest
 
 _NO_MAJORITY_TEXT: Final = (
     "editing a string in an lww bucket needs a majority of its replicas, and nothing was written. Check `quorate "
     "status`"
+)
+_CONDITION_TEXT: Final = (
+    "a conditional write needs a majority of the key's replicas, or two clients could both meet the condition. Nothing "
+    "was written: try again later, or write without the condition, as in a plain ZADD or COPY with REPLACE"
 )
 
 Refusal = tuple[list[WaitingRequest], Failure]
@@ -44,6 +48,15 @@ def takes_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     if not refused:
         return None
     failure = no_majority_failure(node, node.view.placement_of(key).read_replicas)
+    return refused, node.load.count_failed_put(failure)
+
+
+def conditions_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+    """The conditional writes to refuse if no majority has granted the lease or answered the read."""
+    refused = [one for one in requests if depends_on_condition(one.request.changes)]
+    if not refused:
+        return None
+    failure = node.peers.no_majority(_CONDITION_TEXT, node.view.placement_of(key).read_replicas)
     return refused, node.load.count_failed_put(failure)
 
 

@@ -95,9 +95,9 @@ def is_lock_request(request: object) -> bool:
 
 
 def needs_one_coordinator(request: PutRequest) -> bool:
-    """True if `request` must go to the key's first usable replica, even if that replica is slow.
+    """True if `request` must go to the key's first usable replica, even if it has just returned, or is catching up.
 
-    Nodes disagree on which replica is slow, so avoiding slow replicas would give the key two coordinators. These would
+    Nodes disagree on that for a moment, so avoiding such a replica would give the key two coordinators. These would
     wait for each other's leases, and a write could reach the coordinator that does not have its lock.
     """
     changes = request.changes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from quorate.node.available.leases.completions import Completions
+from quorate.node.available.leases.contested_keys import ContestedKeys
 from quorate.node.available.leases.first_region import FirstRegion
 from quorate.node.available.leases.move_locks import MoveLocks
 from quorate.node.available.leases.origin_nodes import PendingTakes
@@ -18,6 +19,7 @@ class Leases:
         self.node = node
         self.grantor = Grantor(node)
         self.completions = Completions(node)
+        self.contested_keys = ContestedKeys(node.ports.clock)
         self.first_region = FirstRegion(self.grantor, self.completions)
         self.locks = MoveLocks(self.first_region)
         self.pending_takes = PendingTakes(node, self.completions)

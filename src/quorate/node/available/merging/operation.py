@@ -8,6 +8,7 @@ one of these steps first. After the step, the next attempt begins.
 
 - *Lease*: a command that edits or pops the old value needs the key's lease, a timed lock that a majority of replicas
   grants. Without a majority, the requests that depend on the lease fail (`node.available.leases.lease_rules`).
+  Other writes take it only while the key has two coordinators (`node.available.leases.contested_keys`).
 - *Read*: the coordinator reads other replicas, because it may have missed an acknowledged write. An increment skips the
   read if the coordinator has been writing the key continuously. Assignments and DEL skip it if the coordinator is the
   key's first replica. Replicas then report any missed writes, and a *second round* corrects the write
@@ -17,6 +18,8 @@ one of these steps first. After the step, the next attempt begins.
 - *Pages*: a very large write, or a pass over a large collection, is computed in steps.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data
   (`node.available.leases.handover`).
+
+Replies that programs rely on, such as the number of an increment, are never given twice (`values.crdt.claims`).
 
 A request that changes nothing is answered only when W nodes hold the record that it has read, as durably as the bucket
 requires. Otherwise it might report a member as gone because of a write that was never acknowledged, and can be lost.
@@ -43,8 +46,10 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Record, record_of_peer
 from quorate.net.messages import NO_PREVIOUS
+from quorate.node.available.leases.contested_keys import OPTIONAL_LEASE_TIMEOUT_MS
 from quorate.node.available.leases.lease_rules import (
     Refusal,
+    conditions_without_majority,
     edits_without_majority,
     refusal_without_lease,
     takes_without_majority,
@@ -72,6 +77,7 @@ from quorate.node.common.pages.incremental_writes import precompute_write, selec
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.rules import rules_of
 from quorate.storage.commit_queue import no_waiter
+from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
 from quorate.values.crdt.removals import is_targeted
 from quorate.values.elements.changes import ADD, ASSIGN, is_long, keeps_expiry
@@ -174,6 +180,9 @@ class ElementOperation(PendingWrite):
             if self._first_forward_id() and (repeated := self._repeated_requests(found.record)):
                 self._refuse_requests((repeated, _REPEATED))
                 return True
+            if self._lease is None and self._has_other_coordinator(found.record):
+                self._leases.contested_keys.add(key)
+                return True
             if key in node.storage.arrivals.raced and (writers := self._open_put_writers(found.record)):
                 self._wait_for_puts(writers)
                 return False
@@ -262,17 +271,23 @@ class ElementOperation(PendingWrite):
         """Start acquiring the key's lease, if the write needs one and holds no valid one. Returns True if it must
         wait."""
         lease = self._lease
+        if self._peer_records:
+            return False
+        if self._needs_lease():
+            timeout_ms = self._left_ms()
+        elif lease is None and self._leases.contested_keys.has(self._key) and any(map(is_claim, self._changes)):
+            timeout_ms = min(OPTIONAL_LEASE_TIMEOUT_MS, -(-self._left_ms() // 2))
+        else:
+            return False
         if lease is None:
-            if not any(needs_lease(one) for one in self._changes):
-                return False
             lease = self._new_lease()
-        elif self._peer_records or not lease.is_stale():
+        elif not lease.is_stale():
             return False
         self._is_current = False
         self._read_failure = None
         self._replicated_digest = NO_PREVIOUS
         self._lacks_majority = False
-        lease.acquire(self._left_ms(), partial(self.advance, self._after_lease, lease))
+        lease.acquire(timeout_ms, partial(self.advance, self._after_lease, lease))
         return True
 
     def _after_lease(self, lease: QuorumLease) -> None:
@@ -291,6 +306,7 @@ class ElementOperation(PendingWrite):
     def _go_on_without_majority(self) -> None:
         self._lacks_majority = True
         self._refuse_requests(takes_without_majority(self._node, self._key, self._requests))
+        self._refuse_requests(conditions_without_majority(self._node, self._key, self._requests))
 
     def _drop_resets(self, resets: list[WaitingRequest], placement: Placement) -> None:
         """Remove the requests `resets`, which are GETSETs of a counter, from this write. They fail if no majority is
@@ -312,9 +328,9 @@ class ElementOperation(PendingWrite):
                 self._leases.first_region.add(self._key, one)
 
     def _majority_needed(self, placement: Placement) -> int:
-        """The size of a majority of replicas, or 0 if the write needs none. A write under a lease, including a step of
-        RENAME, must reach a majority, so that the next lease holder sees it."""
-        if self._has_lease() or any(is_part_of_move(one) for one in self._changes):
+        """The size of a majority of replicas, or 0 if the write needs none. A write that needs its lease, including a
+        step of RENAME, must reach a majority, so that the next lease holder sees it."""
+        if (self._has_lease() and self._needs_lease()) or any(is_part_of_move(one) for one in self._changes):
             return majority(len(placement.read_replicas))
         return 0
 
@@ -365,7 +381,7 @@ class ElementOperation(PendingWrite):
         )
         put.limits = [one.limit for one in requests]
         put.push, put.element_coordinator = self._pages_push, self._usual_coordinator
-        self._ask_for_missed_writes(put)
+        self._ask_for_missed_writes(put, record)
         witnessed = (
             [one for one in requests if one not in self._unwitnessed_removals]
             if self._unwitnessed_removals
@@ -374,24 +390,30 @@ class ElementOperation(PendingWrite):
         require_witnesses(put, [] if plan.strict or self._peer_records else witnessed, needed)
         put.start(marker, replaced)
 
-    def _ask_for_missed_writes(self, operation: ExtendedPut) -> None:
-        """Ask the replicas to report any writes that this write has missed. If the coordinator has read the key first,
-        only concurrent puts matter, because they may be ordered before this write.
+    def _ask_for_missed_writes(self, operation: ExtendedPut, record: Record) -> None:
+        """Ask the replicas to report any writes that `record` lacks. If the coordinator has read the key first, only
+        concurrent writes of this region matter.
         """
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
             report_missed_writes(operation, ElementRound(self._on_conflicts, None))
-        elif self._uncorrected_write is not None and not self._peer_records and self._is_plain_add_or_assign():
-            self._uncorrected_write.has_read = True
-            report_missed_writes(operation, ElementRound(self._on_conflicts, self._is_raced))
+        elif self._claims():
+            rivals = Rivals(record.clock, self._node.view.is_near)
+            report_missed_writes(operation, ElementRound(self._on_conflicts, partial(self._is_raced, rivals)))
 
     def _is_plain_add_or_assign(self) -> bool:
         """True if the write begins with an addition or an assignment, and involves no lease or move."""
         return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)
 
-    def _is_raced(self, message: Conflict) -> bool:
-        """True if the replica's record may show a put that this write has missed. Raises `PeerError`."""
-        return bool(self._missed_put_writers(record_of_peer(message.held)))
+    def _is_raced(self, rivals: Rivals, message: Conflict) -> bool:
+        """True if a second round must correct the write for a replica's record. If none can, the claims that the
+        record contests lose their replies. Raises `PeerError`."""
+        held = record_of_peer(message.held)
+        if self._uncorrected_write is not None and not self._peer_records:
+            return rivals.has_any_write(held)
+        contest = rivals.contest_corrected_reply if self._peer_records else rivals.contest_first_reply
+        self._withhold_replies([one for one in self._claims() if contest(held, one.request.changes)])
+        return False
 
     def _missed_put_writers(self, held: Record) -> list[int]:
         """Return the members of this region that may have coordinated a put that this write has missed. `held` is a
@@ -427,6 +449,10 @@ class ElementOperation(PendingWrite):
             self._fail_requests(Failure("unknown", f"{_NOT_COMPARED_TEXT}: {error}"))
             return
         self._is_current = True
+        if self._uncorrected_write is not None:
+            rivals = Rivals(self._uncorrected_write.sent.clock, self._node.view.is_near)
+            if any(map(rivals.has_element_write, self._peer_records)):
+                self._leases.contested_keys.add(self._key)
         self._node.pressure.when_decided([one.limit for one in self._overwrites()], self._begin_second_round)
 
     def _begin_second_round(self, is_allowed: bool) -> None:
@@ -506,7 +532,7 @@ class ElementOperation(PendingWrite):
 
     def _answer_requests(self, result: PutResult) -> None:
         self._node.load.measures.puts["ok"] += len(self._requests) - 1
-        if self._handover is None and self._lease is None:
+        if self._handover is None:
             self._end_operation(result)
         else:
             run(self._end_with_lease(result))

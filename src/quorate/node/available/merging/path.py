@@ -1,7 +1,7 @@
 """The *merging path*: handles writes of counters and collections in always-writable buckets.
 
-All nodes send a key's writes to its first usable replica, which applies them in order. Two coordinators would keep
-missing each other's writes, and nearly every write would need a correction (`values.crdt.missed_writes`).
+All nodes send a key's writes to its first usable replica, even a slow one, which applies them in order. Two
+coordinators would keep missing each other's writes, which leaves replies unknown (`values.crdt.claims`).
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class MergingPath(Path):
             return True
         if needs_one_coordinator(request_of(put)):
             return next((one for one in replicas if one == own or self.peers.usable(one)), 0) == own
-        return self.peers.in_order(replicas)[:1] == [own]
+        return self.peers.in_steady_order(replicas)[:1] == [own]
 
     def _forward_put(self, put: Put) -> None:
         request = request_of(put)
@@ -74,7 +74,7 @@ class MergingPath(Path):
 
     def _new_forward(self, put: Put) -> ForwardOperation:
         request, others = request_of(put), put.placement.other_read_replicas
-        replicas = list(others) if needs_one_coordinator(request) else self.peers.in_order(others)
+        replicas = list(others) if needs_one_coordinator(request) else self.peers.in_steady_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
         policy: RepeatById
         if may_repeat(request):

@@ -8,7 +8,7 @@ reuse (`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a m
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
@@ -16,8 +16,11 @@ from quorate.base.failure import Failure, error_code
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.actor import ACTOR_MAX, includes_own_writes, member_of
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record
+from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
+from quorate.node.available.leases.contested_keys import CONTESTED_MS
 from quorate.node.available.leases.handover import Handover
 from quorate.node.available.leases.lease_rules import refused_resets
 from quorate.node.available.leases.quorum_lease import QuorumLease
@@ -29,13 +32,14 @@ from quorate.replica.lease_table import WRITE
 from quorate.replica.pages.messages import PagesPush
 from quorate.values.collections.long_writes import try_rebase
 from quorate.values.collections.partial_records import PartialRecord, RecordWrite
+from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.crdt.missed_writes import Reply, UncorrectedWrite, apply_requests, last_writer
 from quorate.values.crdt.removals import misses_target
 from quorate.values.crdt.taken_versions import shows_increments
 from quorate.values.elements.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, REQUIRE_ABSENT, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.expiry.key_epochs import holds_values
-from quorate.values.leased_writes import is_part_of_move
+from quorate.values.leased_writes import is_part_of_move, needs_lease
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.conditional_writes import is_conditional
@@ -51,6 +55,7 @@ from quorate.values.versions.write_rules import WriteRules
 MISSED_WRITES_TEXT: Final = (
     "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 )
+_RACED_TEXT: Final = "the write is done, but raced with another node's write of the key, so its result is unknown"
 
 
 class PendingWrite:
@@ -78,6 +83,8 @@ class PendingWrite:
         """The records of the replicas that reported writes that this write has missed. Empty until the second round,
         which corrects the write.
         """
+        self._corrected_claims: Sequence[WaitingRequest] = ()
+        """The requests whose replies rest on the second round, so that its quorum must confirm them."""
         self._is_current = False
         """True once this node has every write that was acknowledged before the operation began."""
         self._read_failure: Failure | None = None
@@ -126,7 +133,7 @@ class PendingWrite:
         """
         if self._handover is not None:
             self._handover.reset()
-        elif self._lease is not None or any(is_part_of_move(one) for one in self._changes):
+        elif (self._lease is not None and self._needs_lease()) or any(is_part_of_move(one) for one in self._changes):
             self._handover = Handover(self._leases, self._key, self._lease)
         if self._removes_nothing(found.record):
             return None, 0
@@ -249,7 +256,7 @@ class PendingWrite:
         if first is None:
             return None, 0
         view = self._node.view
-        first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
+        first.remote_members = [member for member in view.other_numbers if not view.is_near(member)]
         known = self._merge_records(found, [first.sent, *self._peer_records])
         records = [known.record or first.sent, first.built_on, first.sent, *self._peer_records]
         part = None
@@ -261,6 +268,7 @@ class PendingWrite:
         write, marker = self._begin_write(known.with_record(shown[0]), rules)
         first.built_on, first.sent = shown[1], shown[2]
         self._set_outcomes(first.complete(write.elements, self._changes, shown[3:], rules))
+        self._check_corrected_claims(first, found.record, write.elements.changed)
         # Restore the whole records, which were reduced to the relevant pages above, in case this round runs again.
         first.built_on, first.sent = records[1], records[2]
         # No correction is needed. But the replies depend on the other nodes' records, so W nodes must store the merge.
@@ -270,6 +278,50 @@ class PendingWrite:
         if forward_id := self._first_forward_id():
             record = self._as_attempt(record, write.elements.event.time, forward_id)  # It replaces the first tombstone.
         return record, marker
+
+    def _check_corrected_claims(self, first: UncorrectedWrite, local: Record | None, has_changed: bool) -> None:
+        """Find the replies that the second round has corrected, and withhold those that a rival may have got too. That
+        is possible if it has built on the first round, or has arrived here since (`values.crdt.claims`)."""
+        self._corrected_claims = [
+            one
+            for one, reply in zip(self._requests, first.replies, strict=True)
+            if (has_changed and one.outcome == (1,) if one.request.changes == DELETE else one.outcome != reply)
+        ]
+        is_near = self._node.view.is_near
+        rivals = Rivals(first.sent.clock, is_near)
+        reported = first.sent.clock
+        for held in self._peer_records:
+            reported = join(reported, held.clock)
+            if rivals.may_have_built_on(held, first.dot, first.time):
+                self._withhold_replies([one for one in self._claims() if one.request.changes != DELETE])
+        if local is not None:
+            contest = Rivals(reported, is_near).contest_corrected_reply
+            self._withhold_replies([one for one in self._claims() if contest(local, one.request.changes)])
+
+    def _claims(self) -> list[WaitingRequest]:
+        """The requests whose replies the current round must confirm."""
+        requests = self._corrected_claims if self._peer_records else self._requests
+        return [one for one in requests if type(one.outcome) is tuple and is_claim(one.request.changes)]
+
+    def _withhold_replies(self, claims: list[WaitingRequest]) -> None:
+        for one in claims:
+            self._leases.contested_keys.add(self._key)
+            one.outcome = Failure("unknown", _RACED_TEXT)
+
+    def _has_other_coordinator(self, record: Record | None) -> bool:
+        """True if another node of this region has just written the elements of `record`, and this is a claim."""
+        node = self._node
+        writer = last_writer(record, 0)
+        if writer in (0, node.ports.number) or self._peer_records or not node.view.is_near(writer):
+            return False
+        is_recent = last_writer(record, (node.ports.clock.wall_ms() - CONTESTED_MS) << LOGICAL_BITS) != 0
+        return is_recent and any(map(is_claim, self._changes))
+
+    def _needs_lease(self) -> bool:
+        for changes in self._changes:  # noqa: SIM110 - a generator is slower
+            if needs_lease(changes):
+                return True
+        return False
 
     def _set_outcomes(self, replies: list[Reply]) -> bool:
         """Give each request its outcome. Returns True if any was refused."""
@@ -317,7 +369,7 @@ class PendingWrite:
         if (
             record is None
             or self._peer_records
-            or self._lease is not None
+            or self._needs_lease()
             or self._open_put_wait_count == OPEN_PUT_WAITS_MAX
         ):
             return []
@@ -381,7 +433,7 @@ class PendingWrite:
 
     def _is_outside_lease(self, time: int) -> bool:
         """True if the lease does not allow a write with this HLC time. Call `_set_outcomes` first."""
-        if self._lease is None:
+        if self._lease is None or not self._needs_lease():
             return False
         is_met = any(type(one.outcome) is tuple and is_conditional(one.request.changes) for one in self._requests)
         if self._lease.allows(time, is_met):

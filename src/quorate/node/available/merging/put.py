@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.errors import StorageError
 from quorate.base.keyspace import key_hash
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.put_operation import NewRecord
@@ -17,6 +18,7 @@ from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record, encode_record
+from quorate.dynamo.versions.version_vectors import descends
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS
 from quorate.net.messages import NO_PREVIOUS, PeerReply, Status
 from quorate.node.available.plain.put import ExtendedPut, SecondRound, witnesses_for
@@ -42,13 +44,21 @@ class ElementRound(SecondRound):
         self.on_conflicts = on_conflicts
         """Runs the second round, in place of the reply."""
         self._is_raced: Final = is_raced
-        """Returns True if a replica's conflict report means that the write must be corrected. Set only if the
-        coordinator read the key before it wrote."""
+        """Returns True if a replica's conflict report means that the write must be corrected. None if each
+        report does, because the coordinator has not read the key."""
 
     def judge(self, status: int, message: PeerReply) -> int:
         if self._is_raced is None or status not in (_CONFLICT, _UNCERTAIN):
             return status
         return _CONFLICT if isinstance(message, Conflict) and self._is_raced(message) else _OK
+
+    def is_racing(self, put: ExtendedPut) -> bool:
+        """The reported writes have arrived here since the put began, so they were on their way."""
+        try:
+            record = put.node.storage.records.previous(put.key).record
+        except StorageError:
+            return False
+        return record is not None and all(descends(record.clock, one.others.clock) for one in put.conflicts)
 
     def awaits_pages(self, put: ExtendedPut, member: int, report: Conflict) -> bool:
         return put.node.storage.page_merges.defers(member, report, 0.0, put.key, report.held)

@@ -33,7 +33,14 @@ from quorate.node.available.plain.replacing import REPLACING_ROUND, PlainPut, be
 from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older, holds_elements
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
-from quorate.node.available.retries.forwarded import as_attempt, may_repeat, policy_for, with_delete_count, with_id
+from quorate.node.available.retries.forwarded import (
+    as_attempt,
+    is_repeated_delete,
+    may_repeat,
+    policy_for,
+    with_delete_count,
+    with_id,
+)
 from quorate.node.common.pages.incremental_writes import select_in_background
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
@@ -108,7 +115,11 @@ class PlainPath(Path):
         return self.admission.admit(put, refusal, cast(PlainPut, put).has_caught_up)
 
     def _is_good_coordinator(self, put: Put) -> bool:
-        return super()._is_good_coordinator(put) or (request_of(put).is_requeue and self._may_store(put))
+        request = request_of(put)
+        if request.delete and is_repeated_delete(request) and not put.is_routed:
+            # One replica orders the key's DELs, so that only one of them finds it.
+            return super()._is_good_coordinator(put) and not element_coordinator(self.node, put.placement)
+        return super()._is_good_coordinator(put) or (request.is_requeue and self._may_store(put))
 
     def _forward_put(self, put: Put) -> None:
         request = request_of(put)
@@ -184,7 +195,7 @@ class PlainPath(Path):
         )
         if first is None:
             limit_size(record, made.body)
-        if request.forward_id and request.delete and request.repeated and earlier is None:
+        if request.delete and is_repeated_delete(request) and earlier is None:
             made = made.with_body(with_delete_count(node, key, request, record, made.body))
         if bucket.converting and not made.replaces_all and not bucket.reads_latest_only:
             return made.with_body(convert_record(made.body, node.ports.clock.wall_ms()))

@@ -24,7 +24,7 @@ from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
 from quorate.dynamo.requests import PutReply, PutResult
-from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
@@ -165,10 +165,15 @@ def _as_plain_put(request: PutRequest) -> PutRequest:
     return replace(request, ttl_ms=0, expiry_ms=ttl[0].value) if ttl else request
 
 
+def is_repeated_delete(request: PutRequest) -> bool:
+    """True for the repeat of a DEL, whose reply says whether its key has existed."""
+    return request.delete and request.repeated and request.forward_id != 0
+
+
 def as_attempt(node: NodeContext, put: Put, request: PutRequest, record: Record | None) -> PutRequest:
     """Return a write that its client's node may repeat, with its id. A repeated DEL reports whether its key has
     existed, as the merging path does."""
-    if request.delete and request.repeated:
+    if is_repeated_delete(request):
         put.reply = partial(_reply_with_count, put.reply, _has_existed(node, put.key, request, record))
     return replace(request, operation=request.forward_id)
 
@@ -190,7 +195,9 @@ def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Rec
         return not has_note  # The repeat deletes nothing, so the value of that later write does not count.
     if result_of(record, key, node.ports.clock.wall_ms(), False).found:
         return True
-    return has_seen_operation(record, request.forward_id) and not has_note
+    # A concurrent delete may have been reported as the one that found the key.
+    has_rival = any(one.kind == TOMBSTONE and one.operation != request.forward_id for one in record.siblings)
+    return has_seen_operation(record, request.forward_id) and not (has_note or has_rival)
 
 
 def _reply_with_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:

@@ -79,14 +79,15 @@ def test_a_refused_replacement_in_a_batch_does_not_clear_the_collection() -> Non
 
 @pytest.mark.extended
 def test_the_record_of_a_frequently_incremented_counter_stays_small() -> None:
-    """Three coordinators learn of each other's increments all the time, each in a second round."""
+    """Three coordinators learn of each other's increments all the time."""
     cluster = SmallCluster()
     results: list[Any] = []
     for _ in range(50):
         for node in (1, 2, 3):
             cluster.coordinate(node, PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
         cluster.world.run(20)
-    assert not [result for result in results if isinstance(result, Failure)]
+    numbers = [result.outcomes[0] for result in results if not isinstance(result, Failure)]
+    assert len(set(numbers)) == len(numbers) >= 144  # They race only at first, and then take turns.
     assert read_value(cluster) == b"150"
     assert len(stored_record(cluster).clock) == 3
     assert len(stored_record(cluster).elements) <= 6

@@ -1,0 +1,121 @@
+"""While a majority is reachable, no two clients get the same number, or add or delete the same thing."""
+
+from itertools import product
+
+import pytest
+
+from quorate.base.failure import Failure
+from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.node.available.leases.contested_keys import CONTESTED_MS
+from quorate.node.available.leases.messages import LeaseAsk
+from quorate.values.elements.changes import ADD, ADDED, ASSIGN, DELETE, Change
+from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, encode_score
+from quorate.values.requests import PutRequest
+from tests.support.clusters.small_cluster import SmallCluster, messages_of
+from tests.support.clusters.stalls import freeze, start
+from tests.support.protocols.cluster_client import session_of
+from tests.support.scenarios.element_changes import TIMEOUT_MS, add_member, change_elements, increment, read_value
+
+pytestmark = pytest.mark.cheap_cases
+
+TTL = Change(ASSIGN, EXPIRY, 1 << 42)
+INCREMENTS = {
+    "INCR": (increment(),),
+    "INCR with a TTL": (increment(), TTL),
+    "INCRBYFLOAT": (increment(0.5),),
+    "HINCRBY": (Change(ADD, HASH + b"f", 1),),
+    "ZINCRBY": (Change(ADD, SORTED_SET + b"m", encode_score(1)),),
+}
+SINGLE_WINNERS = {
+    "SADD": ((add_member(b"m"),), ADDED),
+    "SADD with a TTL": ((add_member(b"m"), TTL), ADDED),
+    "DEL": (DELETE, 1),
+}
+CONDITIONS = ["ZADD b:k NX 1 n", "ZADD b:k XX 2 m", "ZADD b:k GT 2 m", "ZADD b:k LT 0 m", "ZADD b:k XX INCR 1 m"]
+
+
+def races(conflicts, before, changes):
+    """Yield each race's cluster and outcomes. Two or three replicas coordinate `changes`, over links of many speeds."""
+    for racers, gap_ms, slow_ms in product([(0, 1), (1, 0), (1, 2), (2, 1, 0)], (0, 1, 3), (1, 4)):
+        cluster = SmallCluster(defaults=BucketProperties(conflicts=conflicts))
+        replicas = cluster.preference_list(b"k")[0]
+        change_elements(cluster, replicas[0], *before)
+        cluster.world.run(CONTESTED_MS + 10)
+        cluster.link_ms = {(replicas[racers[0]], other): slow_ms for other in replicas}
+        results = []
+        for place in racers:
+            cluster.coordinate(replicas[place], PutRequest(b"b", b"k", changes=changes), results.append, TIMEOUT_MS)
+            cluster.world.run(gap_ms)
+        cluster.world.run(100)
+        assert len(results) == len(racers)
+        assert all(one.kind == "unknown" for one in results if isinstance(one, Failure))
+        yield cluster, len(racers), [one.outcomes[0] for one in results if not isinstance(one, Failure)]
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("command", INCREMENTS)
+def test_racing_increments_return_different_numbers_and_all_count(conflicts, command):
+    replies = 0
+    for cluster, racers, numbers in races(conflicts, INCREMENTS[command], INCREMENTS[command]):
+        assert len(set(numbers)) == len(numbers)
+        assert command != "INCR" or read_value(cluster) == b"%d" % (1 + racers)
+        replies += len(numbers)
+    assert replies >= 24
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("command", SINGLE_WINNERS)
+def test_at_most_one_of_several_racing_writes_wins(conflicts, command):
+    changes, won = SINGLE_WINNERS[command]
+    winners = [outcomes.count(won) for _, _, outcomes in races(conflicts, (add_member(b"old"),), changes)]
+    assert max(winners) == 1
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_only_one_of_the_repeated_dels_of_a_key_finds_it(conflicts):
+    cluster, _ = start(conflicts, 5)
+    cluster.follow_key(b"k")
+    first, *others = cluster.replicas
+    session_of(cluster, first).pipeline("SET b:k v")
+    cluster.world.run(10)
+    freeze(cluster, first)
+    clients = [session_of(cluster, node) for node in [*others, *cluster.others]]
+    for client in clients:
+        client.send("DEL b:k")
+    assert sorted(client.reply() for client in clients) == [0, 0, 0, 1]
+
+
+def test_only_a_key_with_two_coordinators_takes_a_lease_and_only_for_a_moment():
+    cluster = SmallCluster()
+    first, second, _ = cluster.preference_list(b"k")[0]
+
+    def asks_for_a_lease(node):
+        cluster.sent.clear()
+        assert isinstance(change_elements(cluster, node, increment()), list)
+        return any(isinstance(message, LeaseAsk) for _, _, message in cluster.sent)
+
+    assert [asks_for_a_lease(node) for node in (first, first, second, first)] == [False, False, True, True]
+    cluster.world.run(CONTESTED_MS + 10)
+    assert not asks_for_a_lease(first)
+
+
+def test_an_increment_of_a_contested_key_counts_without_its_lease():
+    cluster = SmallCluster(drops=messages_of(LeaseAsk))
+    first, second, _ = cluster.preference_list(b"k")[0]
+    assert [change_elements(cluster, node, increment()) for node in (first, second, first)] == [[1], [2], [3]]
+
+
+@pytest.mark.parametrize("command", [*CONDITIONS, "COPY b:k b:{k}copy"])
+def test_a_conditional_write_needs_a_majority_and_a_plain_one_does_not(command):
+    cluster, _ = start("siblings", 5)
+    cluster.follow_key(b"k")
+    alone = cluster.replicas[0]
+    client = session_of(cluster, alone)
+    client.pipeline("ZADD b:k 1 m")
+    cluster.isolate(alone, *cluster.others)
+    cluster.world.run(5_000)
+    assert str(client.pipeline(command)[0]).startswith("UNAVAILABLE")
+    assert client.pipeline("ZADD b:k 5 plain", "ZINCRBY b:k 1 plain") == [1, b"6"]
+    cluster.heal()
+    cluster.world.run(3_000)
+    assert client.pipeline("ZRANGE b:k 0 -1 WITHSCORES", "EXISTS b:{k}copy") == [[b"m", b"1", b"plain", b"6"], 0]
