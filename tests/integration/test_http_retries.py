@@ -1,11 +1,13 @@
 """A request that is repeated with its operation id never takes effect twice, on any route and at any node."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from uuid import uuid4
 
 import pytest
 
 from quorate.api.http import parameters
+from quorate.api.http.completions import KEPT_MS
 from quorate.api.http.routes import ROUTES
 from quorate.data.rights import Need
 from tests.support.processes.http_requests import send_http_request
@@ -39,11 +41,38 @@ def test_every_route_that_writes_keys_takes_an_operation_id():
 @pytest.mark.parametrize("path", ["keys/n", "keys/h/cells/f", "keys/z/cells/m?type=sorted-set"])
 def test_a_repeated_increment_counts_once(ask, bucket, path):
     path, first = f"{bucket}/{path}", new_id()
-    replies = [ask(1, "POST", path, b"5", headers) for headers in (first, first, first | RETRY)]
-    assert [(one.status, one.body) for one in replies] == [(200, b"5")] * 3
-    elsewhere = ask(2, "POST", path, b"5", first | RETRY)
-    assert (elsewhere.status, elsewhere.json()["outcome"]) == (504, "unknown")
-    assert ask(1, "POST", path, b"5", new_id()).body == b"10"
+    replies = [ask(node, "POST", path, b"5", headers) for headers in (first, first | RETRY) for node in (1, 2, 3)]
+    assert [(one.status, one.body) for one in replies] == [(200, b"5")] * 6
+    assert ask(1, "POST", path, b"5", new_id() | RETRY).body == b"10"
+    assert ask(2, "POST", path, b"5", first).body == b"5"
+
+
+def test_concurrent_attempts_at_an_increment_count_once(ask):
+    path, first = "retried/keys/raced", new_id()
+    with ThreadPoolExecutor(6) as pool:
+        replies = list(pool.map(lambda node: ask(node, "POST", path, b"5", first), (1, 2, 3) * 2))
+    assert {one.body for one in replies if one.status != 504} == {b"5"}
+    assert ask(1, "GET", path).body == b"5"
+
+
+def test_a_retry_that_may_have_outlived_its_record_is_not_run(ask):
+    late = ask(1, "POST", "retried/keys/late", b"5", new_id() | {"Quorate-Retry-Age": str(KEPT_MS)})
+    assert (late.status, late.json()["outcome"]) == (504, "unknown")
+    assert ask(1, "GET", "retried/keys/late").status == 404
+
+
+def test_an_id_outlasts_a_restart_and_needs_a_majority(cluster):
+    def add(node, headers):
+        return send_http_request(cluster, node, "POST", "/v1/buckets/b/keys/n?w=1", b"5", **headers)
+
+    first = new_id()
+    assert add(1, first).body == b"5"
+    cluster.kill(1)
+    cluster.restart(1)
+    assert add(1, first).body == b"5"
+    cluster.kill(2, 3)
+    assert add(1, new_id()).status == 503
+    assert add(1, {}).body == b"10"
 
 
 def test_an_increment_that_was_not_done_runs_at_its_retry(ask):
@@ -60,31 +89,30 @@ def test_a_repeated_write_of_a_cell_undoes_no_later_one(ask, bucket, method, bod
     path, first = f"{bucket}/keys/{method}/cells/f", new_id()
     assert [ask(1, method, path, body, first).status, ask(2, method, path, body, first | RETRY).status] == [204, 204]
     ask(1, "PUT", path, b"new")
-    assert [ask(node, method, path, body, first | RETRY).status for node in (1, 2, 3)] == [204, 204, 504]
+    assert [ask(node, method, path, body, first | RETRY).status for node in (1, 2, 3)] == [204, 204, 204]
     assert ask(1, "GET", path).body == b"new"
     assert ask(3, method, f"{bucket}/keys/{method}-lost/cells/f", body, first | RETRY).status == 204
 
 
 @pytest.mark.parametrize(
-    ("path", "body", "elsewhere"),
+    ("path", "body"),
     [
-        ("retried-none/transaction", {"writes": [{"key": "k", "value": "old"}]}, 504),
+        ("retried-none/transaction", {"writes": [{"key": "k", "value": "old"}]}),
         (
             "retried-none/transaction",
             {"conditions": [{"key": "k", "exists": False}], "writes": [{"key": "k", "value": "old"}]},
-            412,
         ),
-        ("retried-none/entry?key=k", {"edit": {"action": "delete"}}, 504),
-        ("/v1/commands", {"commands": [["SET", "retried-none:k", "old"]]}, 504),
+        ("retried-none/entry?key=k", {"edit": {"action": "delete"}}),
+        ("/v1/commands", {"commands": [["SET", "retried-none:k", "old"]]}),
     ],
 )
-def test_a_repeated_document_undoes_no_later_write(ask, path, body, elsewhere):
+def test_a_repeated_document_undoes_no_later_write(ask, path, body):
     first, key = new_id(), "retried-none/keys/k"
     ask(1, "DELETE", key)
     done = ask(1, "POST", path, body, first).status
     ask(1, "PUT", key, b"2")
     assert done in (200, 204) and ask(1, "POST", path, body, first).status == done
-    assert ask(2, "POST", path, body, first | RETRY).status == elsewhere
+    assert ask(2, "POST", path, body, first | RETRY).status == done
     assert ask(1, "GET", key).body == b"2"
 
 

@@ -43,6 +43,8 @@ class Code(IntEnum):
     """The evidence of what an earlier attempt did is gone."""
     SIBLINGS = 13
     """The command would hide or destroy a sibling. Since level 16."""
+    REPLY_UNKNOWN = 14
+    """The write is done, but has raced with another, so its result is unknown. Since level 16."""
     RING_FULL = 20
     """A change would exceed a limit of the ring's contents. Only the proposing node sees this code."""
     BUCKET_FULL = 21

@@ -29,7 +29,7 @@ DEFAULT_BUCKET: Final = b"default"
 ALL_BUCKETS: Final = b""
 """The bucket name that selects all buckets in a listing."""
 TOKEN_BUCKET: Final = b"dynamodb"
-"""The bucket that holds the idempotency tokens of recent DynamoDB transactions, for all tables."""
+"""The bucket that holds the idempotency tokens of recent DynamoDB transactions, and the ids of HTTP requests."""
 BATCH_KEY_PREFIX: Final = b"\0quorate batch "
 """The prefix of internal keys that store the replies to a batch of commands, so that a retry of the batch does not run
 it twice (`node.consistent.groups.batches`)."""

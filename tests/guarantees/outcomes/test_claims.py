@@ -105,17 +105,26 @@ def test_an_increment_of_a_contested_key_counts_without_its_lease():
     assert [change_elements(cluster, node, increment()) for node in (first, second, first)] == [[1], [2], [3]]
 
 
-@pytest.mark.parametrize("command", [*CONDITIONS, "COPY b:k b:{k}copy"])
-def test_a_conditional_write_needs_a_majority_and_a_plain_one_does_not(command):
+def client_without_majority(*commands):
+    """Run `commands`, and then leave the client's side of a partition with one replica of b:k."""
     cluster, _ = start("siblings", 5)
     cluster.follow_key(b"k")
-    alone = cluster.replicas[0]
-    client = session_of(cluster, alone)
-    client.pipeline("ZADD b:k 1 m")
-    cluster.isolate(alone, *cluster.others)
+    client = session_of(cluster, cluster.replicas[0])
+    client.pipeline(*commands)
+    cluster.isolate(cluster.replicas[0], *cluster.others)
     cluster.world.run(5_000)
+    return client
+
+
+@pytest.mark.parametrize("command", CONDITIONS)
+def test_a_conditional_zadd_needs_a_majority_and_a_plain_one_does_not(command):
+    client = client_without_majority("ZADD b:k 1 m")
     assert str(client.pipeline(command)[0]).startswith("UNAVAILABLE")
     assert client.pipeline("ZADD b:k 5 plain", "ZINCRBY b:k 1 plain") == [1, b"6"]
-    cluster.heal()
-    cluster.world.run(3_000)
-    assert client.pipeline("ZRANGE b:k 0 -1 WITHSCORES", "EXISTS b:{k}copy") == [[b"m", b"1", b"plain", b"6"], 0]
+    assert client.pipeline("ZRANGE b:k 0 -1 WITHSCORES") == [[b"m", b"1", b"plain", b"6"]]
+
+
+def test_a_copy_needs_a_majority_unless_it_may_replace():
+    client = client_without_majority("SET b:source v")
+    assert str(client.pipeline("COPY b:source b:k")[0]).startswith("UNAVAILABLE")
+    assert client.pipeline("COPY b:source b:k REPLACE") == [1]

@@ -35,7 +35,6 @@ from quorate.api.client_presence import ClientPresence, LoopLag
 from quorate.api.http import direct
 from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
-from quorate.api.http.recent_writes import RecentWrites
 from quorate.api.http.turn import Turn
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
@@ -461,7 +460,6 @@ class ServerState:
         self.memory = memory or ClientMemory(clock)
         self.queue = queue or FairQueue(clock, scheduler, store.pressure.capacity())
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
-        self.recent_writes = RecentWrites()
         self.held_bytes = 0  # The memory that all running requests have reserved.
         self.closing = False
         self.metrics: Callable[[UsageTotals], tuple[str, bytes]] = lambda _: ("text/plain; charset=utf-8", b"")

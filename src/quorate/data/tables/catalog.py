@@ -218,10 +218,7 @@ class Catalog:
     async def create(self, session: Session, table: Table, is_retry: bool = False) -> Table:
         """Create `table`. A retry returns the table that an earlier attempt of its request has created."""
         require(session.account, Need.WRITE, table.bucket)
-        await self.prepare_bucket(session, TOKEN_BUCKET)
-        if TOKEN_BUCKET not in self.node.buckets():
-            # Only a bucket with its own properties is counted apart, and so left out of DBSIZE. A failure is harmless.
-            await steps.Wait[Admin | Failure](partial(self.node.admin.set_bucket, TOKEN_BUCKET, {"conflicts": "none"}))
+        await self.prepare_tokens(session)
 
         async def body(inside: Session) -> Table:
             if (found := await self.read(inside, table.bucket)) is not None:
@@ -269,6 +266,12 @@ class Catalog:
         is_calm = ring.transition is None or ring.transition.before == ring.transition.after
         is_whole = all(self.node.reachable(member.number) for member in ring.members)
         return is_calm and is_whole and largest_region_size(ring.members) > properties.n
+
+    async def prepare_tokens(self, session: Session) -> None:
+        await self.prepare_bucket(session, TOKEN_BUCKET)
+        if TOKEN_BUCKET not in self.node.buckets():
+            # Only a bucket with its own properties is counted apart, and so left out of DBSIZE. A failure is harmless.
+            await steps.Wait[Admin | Failure](partial(self.node.admin.set_bucket, TOKEN_BUCKET, {"conflicts": "none"}))
 
     async def prepare_bucket(self, session: Session, bucket: bytes, pins: bool = False) -> None:
         """Set `conflicts=none` on the bucket itself, so that a change of the cluster's defaults cannot remove it. With

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.limits import (
     CHANGES_MAX,
     COLLECTION_READ_BYTES_MAX,
@@ -301,6 +301,20 @@ def remove(
 
 def _count_removed(outcomes: Outcomes) -> int:
     return outcomes.count(1)
+
+
+def without_result(session: Session, write: Operation[object]) -> Operation[object]:
+    """Run a `write` whose result nobody needs. It also succeeds if only that result is unknown."""
+    return write if session.workspace is not None else _despite_unknown_result(session, write)
+
+
+async def _despite_unknown_result(session: Session, write: Operation[object]) -> None:
+    try:
+        await write
+    except Failed as error:
+        if error.failure.code is not Code.REPLY_UNKNOWN:
+            raise
+        session.database.store.notifications.doubt()  # The write has published no keyspace event.
 
 
 def count_added(outcomes: Outcomes) -> int:

@@ -76,10 +76,11 @@ async def put_element(call: Call) -> web.StreamResponse:
         value = encode_score(float(_parse_number(body)))
     member = (call.path["cell"], value)
 
+    def assign(session: Session, expiry_ms: int) -> Operation[object]:
+        return elements.without_result(session, elements.assign(session, call.key, kind, [member], expiry_ms=expiry_ms))
+
     async def write() -> web.StreamResponse:
-        await _write_with_ttl(
-            call, lambda session, expiry_ms: elements.assign(session, call.key, kind, [member], expiry_ms=expiry_ms)
-        )
+        await _write_with_ttl(call, assign)
         return web.Response(status=204)
 
     return await run_once(call, body, write, partial(_undoes_no_write, call, kind, [value]))

@@ -1,9 +1,7 @@
 """Honours `Quorate-Operation` for writes whose records cannot store an id: increments, cells, transactions and edits.
 
-The node that ran the first attempt remembers its outcome for a while. Any other node knows a retry only by its
-`Quorate-Retry-Age`. It runs that retry only if the write cannot take effect twice. Otherwise the outcome stays unknown.
-
-Rejected: a replicated record of each id. Claiming it needs a majority, and an increment must work without one.
+A retry gets the stored response of the attempt that ran (`api.http.completions`). If that attempt's outcome is unknown,
+the retry runs only if the write cannot take effect twice.
 """
 
 from __future__ import annotations
@@ -16,11 +14,14 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.call import Call
+from quorate.api.http.completions import KEPT_MS, CompletionRecord, StoredResponse
 from quorate.api.http.problems import Problem
-from quorate.api.http.recent_writes import Done, Outcome
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_17
+from quorate.base.limits import CLOCK_SKEW_MAX_MS, KIB
+from quorate.data.tables.catalog import Catalog
 
-_KEPT_BODY_BYTES_MAX: Final = 512
+_KEPT_BODY_BYTES_MAX: Final = 4 * KIB
 _DIGEST_BYTES: Final = 16
 _MAY_HAVE_BEEN_DONE: Final = (500, 504)
 
@@ -37,25 +38,29 @@ async def run_once(
         return await write()
     request = (call.account.name, operation, call.request.method, list(call.path.values()), call.options.get("key"))
     digest = blake2b(repr(request).encode() + msgspec.msgpack.encode(body), digest_size=_DIGEST_BYTES).digest()
-    recent = call.server.recent_writes
-    earlier = recent.find(digest)
-    if isinstance(earlier, Done):
-        return web.Response(status=earlier.status, headers=earlier.headers, body=earlier.body)
-    is_in_doubt = earlier is Outcome.UNKNOWN or (earlier is None and bool(call.options.get("Quorate-Retry-Age")))
+    record = CompletionRecord(call.server.database, Catalog(call.store), digest)
+    earlier = await call.perform(lambda _: record.create())
+    if earlier is not None and (stored := earlier.response) is not None:
+        return web.Response(status=stored.status, headers=stored.headers, body=stored.body)
+    is_in_doubt = earlier is not None or _may_lack_record(call)
     if is_in_doubt and not (is_safe_to_repeat and await is_safe_to_repeat()):
-        detail = (
-            "an earlier attempt may have been done, and this node cannot tell, so it did not repeat it; read the key"
-        )
+        detail = "an earlier attempt may have been done, and has left no result, so it was not repeated; read the key"
         raise Problem("outcome-unknown", detail, outcome="unknown")
-    recent.record(digest, Outcome.UNKNOWN)
     try:
         response = await write()
     except (Problem, CallerError) as error:
         if not is_in_doubt and not (isinstance(error, Problem) and error.status in _MAY_HAVE_BEEN_DONE):
-            recent.record(digest, Outcome.NOT_DONE)
+            await call.perform(lambda _: record.delete())
         raise
     if isinstance(response, web.Response):
         sent = response.body
         if sent is None or (isinstance(sent, bytes) and len(sent) <= _KEPT_BODY_BYTES_MAX):
-            recent.record(digest, Done(response.status, tuple(response.headers.items()), sent))
+            done = StoredResponse(response.status, [(str(name), text) for name, text in response.headers.items()], sent)
+            await call.perform(lambda _: record.complete(done))
     return response
+
+
+def _may_lack_record(call: Call) -> bool:
+    """True for a retry whose first attempt's record may have expired, or may have reached a node that stores none."""
+    age_ms: int = call.options.get("Quorate-Retry-Age", 0)
+    return age_ms > (KEPT_MS - CLOCK_SKEW_MAX_MS if call.store.level() >= LEVEL_0_17 else 0)

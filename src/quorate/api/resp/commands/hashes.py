@@ -28,7 +28,7 @@ from quorate.data.events import BY_TYPE, Events, removes, writes
 from quorate.data.keys import FIELD_TTLS_NEED
 from quorate.data.session import Operation
 from quorate.data.ttls import NEVER
-from quorate.data.types import hashes
+from quorate.data.types import elements, hashes
 from quorate.data.types.hashes import Field, Fields
 from quorate.data.workspaces.operations import chain, then
 from quorate.values.elements.elements import HASH
@@ -54,7 +54,7 @@ def hset(call: Call, arguments: list[bytes]) -> Operation[bytes]:
 
 
 def hmset(call: Call, arguments: list[bytes]) -> Operation[bytes]:
-    return then(_assign_fields(call, arguments), lambda _: replies.OK)
+    return then(elements.without_result(call, _assign_fields(call, arguments)), lambda _: replies.OK)
 
 
 def _assign_fields(call: Call, arguments: list[bytes]) -> Operation[int]:

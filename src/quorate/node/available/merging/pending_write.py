@@ -12,7 +12,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.base.failure import Failure, error_code
+from quorate.base.failure import Code, Failure, error_code
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.actor import ACTOR_MAX, includes_own_writes, member_of
@@ -306,7 +307,8 @@ class PendingWrite:
     def _withhold_replies(self, claims: list[WaitingRequest]) -> None:
         for one in claims:
             self._leases.contested_keys.add(self._key)
-            one.outcome = Failure("unknown", _RACED_TEXT)
+            code = Code.REPLY_UNKNOWN if self._node.view.level >= LEVEL_0_17 else None
+            one.outcome = Failure("unknown", _RACED_TEXT, code=code)
 
     def _has_other_coordinator(self, record: Record | None) -> bool:
         """True if another node of this region has just written the elements of `record`, and this is a claim."""
