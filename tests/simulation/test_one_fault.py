@@ -20,3 +20,11 @@ def test_one_faulty_host_changes_no_reply(seed):
 @pytest.mark.slow
 def test_the_one_fault_workload_is_deterministic():
     assert run(1, OPTIONS) == run(1, OPTIONS)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", tiers(range(1, 21), default=1))
+def test_no_two_clients_get_the_same_claim(seed):
+    outcome = run(seed, SimOptions(workload="claims", seconds=6))
+    assert outcome.violations == []
+    assert outcome.operations["right"] and outcome.operations["written in a partition"]
