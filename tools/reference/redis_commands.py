@@ -35,7 +35,8 @@ _NOTES: Final = (
     ("`SET`, `DELEX`, `EXPIRE` and its variants", "Conditions, such as `NX`, `XX` and `IFEQ`, are refused."),
     ("`BITFIELD`, `BITOP`", "`SET`, `INCRBY`, and a destination that is also a source are refused."),
     ("`GET`", "Returns the latest [sibling](../build/keys.md#siblings)."),
-    ("`INCR` and its variants", "Every increment counts. Without a majority, [replies can repeat](../build/types.md#replies)."),
+    ("`INCR` and its variants",
+     "Every increment counts. Without a majority, [replies can repeat](../build/types.md#replies)."),
     ("`ZADD` with `NX`, `XX`, `GT` or `LT`", "It needs a majority of the key's replicas."),
     ("`GETSET`, `SET … GET`",
      "Sets the value and returns the old one. In a network partition, both sides can get the same old value, unless "
