@@ -12,8 +12,6 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import hashlib
-import mmap
 import os
 import resource
 import select
@@ -109,76 +107,34 @@ def file_system_type(path: Path) -> str:
 class MemoryFile:
     """A small private file that survives its process, but not a restart of the machine.
 
-    `path` is in `MEMORY_FOLDER`. Without that folder, as on macOS, the file is a POSIX shared memory object, which has
-    the same lifetime. A file on disk is not suitable, because restoring a snapshot of the disk would bring it back.
+    `path` is in `MEMORY_FOLDER`, which macOS lacks. A file on disk is not suitable, because restoring a snapshot of the
+    disk would bring it back.
     """
 
     def __init__(self, path: Path) -> None:
         """Create the file, or replace it. Raises `OSError`."""
         remove_memory_file(path)
-        self._descriptor = _open_memory_file(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
-        self._memory_map: mmap.mmap | None = None
+        self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
         self.write: Callable[[bytes, int], object] = partial(os.pwrite, self._descriptor)
         """Overwrites the file's content at an offset. Raises `OSError`."""
-        if not path.parent.is_dir():  # macOS can access a shared memory object only through a memory map.
-            self.write = self._write_to_map
-            try:
-                os.ftruncate(self._descriptor, MEMORY_FILE_BYTES_MAX)
-                self._memory_map = mmap.mmap(self._descriptor, MEMORY_FILE_BYTES_MAX)
-            except OSError:
-                self.close()
-                raise
-
-    def _write_to_map(self, content: bytes, offset: int) -> None:
-        assert self._memory_map is not None
-        self._memory_map[offset : offset + len(content)] = content
 
     def close(self) -> None:
         """Close the file without removing it."""
-        if self._memory_map is not None:
-            self._memory_map.close()
         os.close(self._descriptor)
 
 
 def read_memory_file(path: Path) -> bytes:
-    """The content of a `MemoryFile`, possibly padded with zeros. Empty if it is missing or belongs to another user."""
-    # A ValueError means that the file's creator died before it set the file's size.
-    with suppress(OSError, ValueError), ExitStack() as stack:
-        descriptor = _open_memory_file(path, os.O_RDONLY)
-        stack.callback(os.close, descriptor)
-        if os.fstat(descriptor).st_uid == os.getuid():
-            if path.parent.is_dir():
-                return os.read(descriptor, MEMORY_FILE_BYTES_MAX)
-            return stack.enter_context(mmap.mmap(descriptor, MEMORY_FILE_BYTES_MAX, access=mmap.ACCESS_READ))[:]
+    """The content of a `MemoryFile`. Empty if it is missing or belongs to another user."""
+    with suppress(OSError), os.fdopen(os.open(path, os.O_RDONLY | os.O_NOFOLLOW), "rb") as file:
+        if os.fstat(file.fileno()).st_uid == os.getuid():
+            return file.read(MEMORY_FILE_BYTES_MAX)
     return b""
 
 
 def remove_memory_file(path: Path) -> None:
     """Remove a `MemoryFile`, if there is one and this user may."""
     with suppress(OSError):
-        if path.parent.is_dir():
-            path.unlink()
-        else:
-            _import_shared_memory().shm_unlink(_shared_memory_name(path))
-
-
-def _open_memory_file(path: Path, flags: int) -> int:
-    if path.parent.is_dir():
-        return os.open(path, flags | os.O_NOFOLLOW, 0o600)
-    return int(_import_shared_memory().shm_open(_shared_memory_name(path), flags, mode=0o600))
-
-
-def _import_shared_memory() -> Any:
-    """Return the C module behind `multiprocessing.shared_memory`, whose class would remove the object at exit."""
-    try:
-        return __import__("_posixshmem")
-    except ImportError:
-        raise OSError(errno.ENOSYS, "this build of Python does not support shared memory") from None
-
-
-def _shared_memory_name(path: Path) -> str:
-    """Return a short name for the object, because macOS allows only 31 characters."""
-    return f"/quorate-{hashlib.blake2b(os.fsencode(path.name), digest_size=10).hexdigest()}"
+        path.unlink()
 
 
 def names_stdout(path: Path) -> bool:

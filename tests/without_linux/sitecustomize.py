@@ -1,7 +1,7 @@
 """Removes Linux's calls and files from every Python process that has this folder on its PYTHONPATH.
 
 WITHOUT_LINUX=macos adds what macOS has instead, and logs each F_FULLFSYNC to the file that DRIVE_FLUSHES names.
-WITHOUT_LINUX=bare also removes /dev/fd and POSIX shared memory, so the last fallbacks run.
+WITHOUT_LINUX=bare also removes /dev/fd, so the last fallbacks run.
 """
 
 import ctypes
@@ -89,5 +89,3 @@ if SIMULATES_MACOS:
     FLUSHES = os.open(os.environ["DRIVE_FLUSHES"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, fake_fcntl
     multiprocessing.get_all_start_methods = lambda: ["spawn", "fork", "forkserver"]
-else:
-    sys.modules["_posixshmem"] = None

@@ -1,28 +1,17 @@
-"""Detects and decodes the encodings in which editors and spreadsheets save text files."""
+"""Decodes the small text files that users write: configurations, passwords and keys."""
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 
-# Byte-order marks. UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
-_BYTE_ORDER_MARKS = (
-    (b"\xff\xfe\0\0", "utf-32"),
-    (b"\0\0\xfe\xff", "utf-32"),
-    (b"\xff\xfe", "utf-16"),
-    (b"\xfe\xff", "utf-16"),
-)
-
-
-def encoding_of(head: bytes) -> str:
-    """The encoding of a file that begins with `head`, by its byte-order mark or the zero bytes of UTF-16."""
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if head.startswith(mark):
-            return encoding
-    if re.match(rb"(?:[^\0]\0){2}", head):
-        return "utf-16-le"
-    return "utf-16-be" if re.match(rb"(?:\0[^\0]){2}", head) else "utf-8"
+from quorate.base.errors import CallerError
 
 
 def decode_saved_text(data: bytes) -> str:
-    """Decode a file's bytes, drop the byte-order mark, and normalise line ends. Raises `UnicodeDecodeError`."""
-    return re.sub("\r\n?", "\n", data.decode(encoding_of(data)).lstrip("\ufeff"))
+    """Decode UTF-8 with or without a byte-order mark, and normalise line ends. Raises `CallerError`."""
+    # UTF-16 without a byte-order mark can be valid UTF-8, but has zero bytes.
+    if b"\0" not in data:
+        with suppress(UnicodeDecodeError):
+            return re.sub("\r\n?", "\n", data.decode("utf-8-sig"))
+    raise CallerError("it is not UTF-8 text. Save it as UTF-8")

@@ -20,7 +20,6 @@ from quorate._compiled import BUILD
 from quorate._process import turn_stdout_to_nowhere
 from quorate.base.errors import QuorateError
 from quorate.base.plain_text import printable
-from quorate.cli.common.number_errors import reword_number_error
 from quorate.cli.common.repeated_options import check_repeated_options
 from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, exit_code
 from quorate.net.address import without_passwords
@@ -169,10 +168,7 @@ def run(arguments: list[str]) -> int:
     except click.ClickException as error:
         shown = io.StringIO()
         error.show(shown)
-        text = shown.getvalue()
-        if isinstance(error, click.BadParameter):
-            text = text.replace(error.message, reword_number_error(error))
-        text = without_passwords(text)
+        text = without_passwords(shown.getvalue())
         if arguments[:1] in (["user"], ["secret"]):  # Hide extra arguments, which are likely to be passwords.
             text = re.sub(r"(?s)(unexpected extra arguments?) \(.*", r"\1 (***)\n", text)
         click.echo(printable(text), nl=False, err=True)

@@ -119,39 +119,12 @@ def test_without_shared_memory_an_unclean_stop_is_reported_as_possible_data_loss
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
-    monkeypatch.setitem(sys.modules, "_posixshmem", None)
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     abandon_engine(engine)
     again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(False, False, may_have_lost_writes=True, witness=Witness.SILENT)
     again.close()
-
-
-@pytest.mark.sources
-def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
-    tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """POSIX shared memory replaces /dev/shm on macOS."""
-    monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
-    store, snapshot = tmp_path / "n1", tmp_path / "snapshot"
-    engine = open_engine(store, loop)
-    engine.write([(Space.DATA, b"k", b"old")])
-    abandon_engine(engine)
-
-    engine = open_engine(store, loop)
-    assert engine.report == OpenReport(False, False, may_have_lost_writes=False, witness=Witness.AGREES)
-    copy_at_rest(store, snapshot)
-    engine.write([(Space.DATA, b"k", b"new")])
-    engine.close()
-    shutil.rmtree(store)
-    snapshot.rename(store)
-
-    engine = open_engine(store, loop)
-    assert engine.report.witness == Witness.DISAGREES
-    engine.close()
-    remove_memory_file(high_water_mark_file(store))
-    assert read_high_water_mark(store) is None
 
 
 @pytest.mark.extended

@@ -198,8 +198,8 @@ def _read_new_password(name: str, file: Path | None, ask: bool) -> str:
     elif file is not None:
         try:
             chosen = decode_saved_text(file.read_bytes()).partition("\n")[0]
-        except (OSError, UnicodeDecodeError) as error:
-            cause = reason(error) if isinstance(error, OSError) else "it is not UTF-8 text"
+        except (OSError, CallerError) as error:
+            cause = reason(error) if isinstance(error, OSError) else error
             # The error omits the file name, because the user may have passed the password itself by mistake.
             raise CallerError(f"cannot read --password-file: {cause}") from None
     else:

@@ -9,7 +9,7 @@ import csv
 import re
 from collections.abc import Iterator
 from itertools import islice, pairwise
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from quorate.base.errors import CallerError
 from quorate.cli.import_export.row_keys import key_fields
@@ -25,7 +25,7 @@ class NoKeyColumn(CallerError):
 
 
 class Layout(NamedTuple):
-    """The details of a file's format that the user has specified. All others are detected."""
+    """The details of a file's format that the user has specified. The delimiter and the header are found."""
 
     encoding: str | None = None
     delimiter: str | None = None
@@ -33,9 +33,16 @@ class Layout(NamedTuple):
     trim: bool = True
     columns: tuple[str, ...] = ()
     escapes: str | None = None
+    quotes: bool | None = None
+    """False if quotes are ordinary characters. None if the user has not said."""
     types: tuple[tuple[str, str], ...] = ()
     """Pairs of a column and its DynamoDB type."""
     table: str | None = None
+
+    @property
+    def quoting(self) -> Literal[0, 3]:
+        """The argument `quoting` of `csv.reader`."""
+        return csv.QUOTE_NONE if self.quotes is False else csv.QUOTE_MINIMAL
 
 
 class Header(NamedTuple):
@@ -62,7 +69,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     if layout.columns:
         return _header_from_option(lines, layout.header_line or skipped, delimiters, key_field, layout)
     count = 1 if layout.header_line else TITLE_ROWS_MAX
-    readings = [list(islice(_header_candidates(lines, skipped, delimiter), count)) for delimiter in delimiters]
+    readings = [list(islice(_header_candidates(lines, skipped, delimiter, layout), count)) for delimiter in delimiters]
     if not readings[0]:
         raise CallerError("the file has no header line with column names. Add one, or choose it with --header-line")
     first = readings[0][0]
@@ -92,7 +99,7 @@ def _header_from_option(lines: list[bytes], skipped: int, delimiters: str, key_f
         row
         for delimiter in delimiters
         for escape in (None, "\\")
-        for row in islice(_header_candidates(lines, skipped, delimiter, escape), 1)
+        for row in islice(_header_candidates(lines, skipped, delimiter, layout, escape), 1)
     ]
     fitting = {
         row.delimiter: row
@@ -125,10 +132,13 @@ def _missing_key_column(names: list[str], key_field: str) -> str | None:
     return next((key for key in _key_columns(names, key_field) if _normalise_name(key) not in present), None)
 
 
-def _header_candidates(lines: list[bytes], skipped: int, delimiter: str, escape: str | None = None) -> Iterator[Header]:
+def _header_candidates(
+    lines: list[bytes], skipped: int, delimiter: str, layout: Layout, escape: str | None = None
+) -> Iterator[Header]:
     """Yield each non-empty row of `lines` as a candidate for the header."""
     texts = (line.decode("utf-8", "replace") for line in lines[skipped:])
-    reader = csv.reader(texts, delimiter=delimiter, escapechar=None if escape == delimiter else escape)
+    escape = None if escape == delimiter else escape
+    reader = csv.reader(texts, delimiter=delimiter, escapechar=escape, quoting=layout.quoting)
     try:
         for fields in reader:
             if any(field.strip() for field in fields):

@@ -6,7 +6,7 @@ position from which another reader can continue.
 - Export: see `export_format`.
 - JSON Lines: each line is an object. Its bytes are stored unchanged, so no number loses a digit.
 - CSV: each row becomes a JSON object of strings. A quoted field may span lines. If a quote is never closed, its row is
-  rejected, and reading continues on the next line.
+  rejected, and reading continues on the next line. `csv_checks` first refuses a file of another dialect.
 """
 
 from __future__ import annotations
@@ -26,13 +26,8 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import ELEMENTS_BYTES_MAX, RECORD_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT
-from quorate.cli.import_export.csv_escapes import (
-    Escapes,
-    detect_escapes,
-    protect_escapes,
-    standardise_quoted_fields,
-    unescape,
-)
+from quorate.cli.import_export.csv_checks import Record, check_cqlsh_escapes, check_escapes, check_quotes
+from quorate.cli.import_export.csv_escapes import LAYERS_BY_STYLE, protect_escapes, standardise_quoted_fields, unescape
 from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_header
 from quorate.cli.import_export.dsbulk_folder import is_named_by_dsbulk
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_expiries
@@ -46,6 +41,7 @@ EXCERPT_CHARACTERS = 200
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 DETECT_LAYOUT = Layout()
 _READ_PIECE_BYTES = 1024
+_QUOTE_REASON = "a quote encloses no field ({}). If quotes are ordinary characters in this file, add --no-quotes"
 _LINE_END = re.compile(rb"\r\n?|\n")
 
 csv.field_size_limit(ROW_BYTES_MAX)
@@ -222,7 +218,7 @@ class JsonRows(LineRows):
         except msgspec.ValidationError as error:
             raise CallerError(f"not a JSON object: {error}") from None
         except (msgspec.DecodeError, RecursionError) as error:
-            raise CallerError(f"not valid JSON: {explain_json_error(text, error)}") from None
+            raise CallerError(f"not valid JSON: {error}") from None
         return key_of(document, self._key_field), [Value(text, JSON_TYPE)]
 
 
@@ -234,9 +230,13 @@ class CsvRows(Rows):
 
     def __init__(self, path: Path, file: BinaryIO, key_field: str, layout: Layout = DETECT_LAYOUT) -> None:
         super().__init__(file)
+        if layout.escapes is None and is_named_by_dsbulk(path):
+            layout = layout._replace(escapes="dsbulk")
         self._key_field = key_field
         self._position_after_first_line = (0, 0)
-        self._record_first_line = b""
+        self._record_lines: list[bytes] = []
+        """The lines that the reader has consumed for the current record."""
+        self._quoting = layout.quoting
         start, head = self.offset, file.read(HEAD_BYTES_MAX)
         self.header = find_header(head, key_field, layout)
         self._columns = self.header.columns
@@ -246,24 +246,30 @@ class CsvRows(Rows):
             max(index for index, name in enumerate(self._columns) if name or name == key_field) + 1
         )
         self._first_row_position = (start + self.header.size, self.header.line)
-        self._escapes = self._detect_escapes(path, layout.escapes)
-        self.notes.append(self._escapes.note)
+        self._escapes = "none" if self.header.delimiter == "\\" else layout.escapes or "none"
+        self._check_dialect(layout, text.decode(errors="replace"))
         if self.header.spaced or self.header.padded:
             self.notes.append("Spaces around column names and values are removed. To keep them, add --no-trim")
         self.seek(*self._first_row_position)
         self._empty_column_indexes = self._find_empty_columns()
         self.seek(*self._first_row_position)
 
-    def _detect_escapes(self, path: Path, style: str | None) -> Escapes:
+    def _check_dialect(self, layout: Layout, header_text: str) -> None:
+        if self._escapes == "cqlsh":
+            check_cqlsh_escapes(self._records_if_any_has(b"\\"))
+        elif layout.escapes is None and self.header.delimiter != "\\":
+            self.notes.append(check_escapes(self._records_if_any_has(b"\\")))
+        if layout.quotes is None and self._escapes in ("none", "backslash"):
+            self.notes.append(check_quotes(self._records_if_any_has(b'"'), self.header, header_text))
+
+    def _records_if_any_has(self, character: bytes) -> Iterator[Record]:
+        """Yield all records, or none if the file lacks `character`, which is much quicker to find out."""
         self.seek(*self._first_row_position)
-        pieces = iter(partial(self._file.read, HEAD_BYTES_MAX), b"")
-        if self.header.delimiter == "\\" or not any(b"\\" in piece for piece in pieces):
-            return Escapes()
-        self.seek(*self._first_row_position)
-        lines = iter(self._next_line, b"")
-        return detect_escapes(
-            lines, self.header.delimiter, len(self._columns), style, self.bytes_max, is_named_by_dsbulk(path)
-        )
+        if any(character in piece for piece in iter(partial(self._file.read, HEAD_BYTES_MAX), b"")):
+            self.seek(*self._first_row_position)
+            for line, fields in self._read_records():
+                text = b"".join(self._record_lines).decode(errors="replace")
+                yield Record(line, text, None if isinstance(fields, Rejected) else fields)
 
     def _survey(self) -> Iterator[dict[str, str]]:
         """Yield the fields of all readable rows, and then return to the first row."""
@@ -330,26 +336,29 @@ class CsvRows(Rows):
                 fields = self._read_fields()
             except (csv.Error, CallerError) as error:
                 self.seek(*self._position_after_first_line)
-                yield line, Rejected(line, str(error), excerpt(self._record_first_line))
+                reason = _QUOTE_REASON.format(error) if isinstance(error, csv.Error) else str(error)
+                yield line, Rejected(line, reason, excerpt(self._record_lines[0]))
                 continue
             if fields is None:
                 return
             if (
                 any(field.strip(" \t\x1a") for field in fields)
-                and self._record_first_line.strip() not in self._header_lines
+                and self._record_lines[0].strip() not in self._header_lines
             ):
                 yield line, fields
 
     def _read_fields(self) -> list[str] | None:
         """Read one record, or return None at the end of the file."""
-        read = partial(csv.reader, delimiter=self.header.delimiter, skipinitialspace=self.header.spaced, strict=True)
-        if self._escapes.only_in_quotes:
-            lines = standardise_quoted_fields(self._lines_of_record(), self.header.delimiter, self.header.spaced)
+        header, layers, lines = self.header, LAYERS_BY_STYLE[self._escapes], self._lines_of_record()
+        read = partial(
+            csv.reader, delimiter=header.delimiter, quoting=self._quoting, skipinitialspace=header.spaced, strict=True
+        )
+        if self._escapes == "dsbulk" and self._quoting != csv.QUOTE_NONE:
+            lines = standardise_quoted_fields(lines, header.delimiter, header.spaced)
+        if not layers:
             return next(read(lines), None)
-        if not self._escapes.layers:
-            return next(read(self._lines_of_record()), None)
-        fields = next(read(map(protect_escapes, self._lines_of_record()), escapechar="\\"), None)
-        return fields and [unescape(field, self._escapes.layers) for field in fields]
+        fields = next(read(map(protect_escapes, lines), escapechar="\\"), None)
+        return fields and [unescape(field, layers) for field in fields]
 
     def _lines_of_record(self) -> Iterator[str]:
         """Yield the following lines one at a time, so that the CSV reader consumes only those of one record."""
@@ -357,7 +366,8 @@ class CsvRows(Rows):
         while body := self._next_line():
             if not length:
                 body = body.removeprefix(BYTE_ORDER_MARK)  # Each of several concatenated files may have one.
-                self._record_first_line, self._position_after_first_line = body, (self.offset, self.line)
+                self._record_lines, self._position_after_first_line = [], (self.offset, self.line)
+            self._record_lines.append(body)
             length += len(body)
             self._check_length(length, "; is a closing quote missing?")
             try:
@@ -370,11 +380,3 @@ def excerpt(body: bytes) -> str:
     """Return the beginning of a row as text, for the report of rejected rows."""
     text = body[: 4 * EXCERPT_CHARACTERS].decode("utf-8", "backslashreplace").strip()
     return text if len(text) <= EXCERPT_CHARACTERS else text[:EXCERPT_CHARACTERS] + "…"
-
-
-def explain_json_error(text: bytes, error: Exception) -> str:
-    """Name NaN or Infinity if the parser stopped there. Python's `json` writes them, although JSON has neither."""
-    place = re.search(r"\(byte (\d+)\)", str(error))
-    if place and (word := re.compile(rb"-?(NaN|Infinity)").match(text, int(place[1]))):
-        return f"it contains {word[1].decode()}, which JSON does not allow. Replace it with null or a string"
-    return str(error)

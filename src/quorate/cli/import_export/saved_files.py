@@ -27,7 +27,6 @@ import click
 import msgspec
 
 from quorate.base.errors import CallerError
-from quorate.base.saved_text import encoding_of
 from quorate.cli.common.options import F, stack_decorators
 from quorate.cli.import_export import dsbulk_folder, dynamodb_export
 from quorate.cli.import_export.csv_escapes import ESCAPE_STYLES
@@ -44,7 +43,6 @@ _Conversion = Callable[[BinaryIO, BinaryIO], object]
 
 STDIN = Path("-")
 _CHUNK_BYTES = 1024 * 1024
-_SAMPLE_CHARACTERS = 1_000
 _DECOMPRESSORS_BY_SIGNATURE: dict[bytes, tuple[str, Callable[[BinaryIO], Any]]] = {
     rb"\x1f\x8b": ("gzip", gzip.open),
     rb"BZh[1-9]1AY&SY": ("bzip2", bz2.open),
@@ -78,12 +76,13 @@ def layout_options(function: F) -> F:
         return function(*arguments, layout=Layout(*[options.pop(name) for name in Layout._fields]), **options)
 
     options = stack_decorators(
-        click.option("--encoding", callback=_parse_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
+        click.option("--encoding", callback=_parse_encoding, help="Such as utf-16 or windows-1252.  [default: UTF-8]"),
         click.option("--delimiter", callback=_parse_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
         click.option("--header-line", type=click.IntRange(min=1), help="Line of the CSV header.  [default: detected]"),
         click.option("--columns", metavar="NAME,…", callback=_parse_columns, help="Columns of CSV without a header."),
+        click.option("--escapes", type=click.Choice(ESCAPE_STYLES), help="Backslash escapes in CSV.  [default: none]"),
         click.option(
-            "--escapes", type=click.Choice(ESCAPE_STYLES), help="Meaning of backslashes in CSV.  [default: detected]"
+            "--quotes/--no-quotes", default=None, help="Whether quotes enclose CSV fields, or are ordinary characters."
         ),
         click.option(
             "--types",
@@ -216,11 +215,10 @@ def _unpack(file: BinaryIO, layout: Layout, stack: ExitStack) -> BinaryIO:
     for signature, advice in _ADVICE_BY_SIGNATURE.items():
         if re.match(signature, _read_first_bytes(file)):
             raise CallerError(advice)
-    encoding = layout.encoding or encoding_of(_read_first_bytes(file))
-    if encoding != "utf-8":
-        file = _converted(file, partial(_transcode_to_utf_8, encoding), stack)
-    elif layout.encoding is None:
-        _check_utf_8(file)
+    if layout.encoding is None:
+        _transcode_to_utf_8("utf-8", file, None)
+    elif layout.encoding != "utf-8":
+        file = _converted(file, partial(_transcode_to_utf_8, layout.encoding), stack)
     if not layout.columns and _OTHER_AWS_OUTPUT.match(_read_first_bytes(file).removeprefix(BYTE_ORDER_MARK)):
         raise CallerError("it is output of the AWS CLI, but not JSON. Run that command again with --output json")
     return file
@@ -266,33 +264,25 @@ def _decompress(name: str, opener: Callable[[BinaryIO], Any], source: BinaryIO, 
         raise CallerError(f"the {name} data is truncated or damaged ({error})") from None
 
 
-def _transcode_to_utf_8(encoding: str, source: BinaryIO, out: BinaryIO) -> None:
+def _transcode_to_utf_8(encoding: str, source: BinaryIO, out: BinaryIO | None) -> None:
+    """Without `out`, only check that all of `source` has the encoding."""
+    source.seek(0)
+    line = 1
     try:
         for text in codecs.iterdecode(iter(partial(source.read, _CHUNK_BYTES), b""), encoding):
-            out.write(text.encode())
-    except UnicodeError:
-        raise CallerError(f"it is not {encoding.upper()} text. Name its encoding with --encoding") from None
-
-
-def _check_utf_8(file: BinaryIO) -> None:
-    """Refuse a file that is not UTF-8. A UTF-8 file with a few damaged rows passes: those are rejected later."""
-    file.seek(0)
-    decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-    valid = invalid = lines = first_line = 0
-    while valid + invalid < _SAMPLE_CHARACTERS and (chunk := file.read(_CHUNK_BYTES)):
-        text = decoder.decode(chunk)
-        if not text.isascii():
-            bad = re.findall("[\udc80-\udcff]", text)
-            if bad and not first_line:
-                first_line = lines + text.count("\n", 0, text.index(bad[0])) + 1
-            invalid += len(bad)
-            valid += len(text) - len(text.encode("ascii", "ignore")) - len(bad)
-        lines += chunk.count(b"\n")
-    if invalid > valid:
+            if line == 1 and "\0" in text.partition("\n")[0]:
+                raise UnicodeError  # UTF-16 without a byte-order mark can be valid in other encodings.
+            line += text.count("\n")
+            if out is not None:
+                out.write(text.encode())
+    except UnicodeError as error:
+        if isinstance(error, UnicodeDecodeError):
+            line += error.object.count(b"\n", 0, error.start)
         raise CallerError(
-            f"line {first_line} is not UTF-8 text. Name the file's encoding, such as --encoding windows-1252 for Excel "
-            "in western languages. With --encoding utf-8, only such rows are rejected"
-        )
+            f"line {line} is not {encoding.upper()} text. Name the file's encoding, such as --encoding utf-16, or "
+            "--encoding windows-1252 for Excel in western languages. With --encoding utf-8, only damaged rows are "
+            "rejected"
+        ) from None
 
 
 def _json_start(file: BinaryIO) -> bytes:

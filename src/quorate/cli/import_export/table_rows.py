@@ -41,7 +41,6 @@ from quorate.cli.import_export.rows import (
     LineRows,
     Row,
     Rows,
-    explain_json_error,
     is_csv,
     open_export,
 )
@@ -207,7 +206,7 @@ class _JsonItems(LineRows):
         try:
             return self._converter.convert_json_row(_decode_json_row(text))
         except (ValueError, ArithmeticError, RecursionError) as error:
-            raise CallerError(f"the row is not a valid item of this table: {explain_json_error(text, error)}") from None
+            raise CallerError(f"the row is not a valid item of this table: {error}") from None
 
 
 class _CsvItems(CsvRows):

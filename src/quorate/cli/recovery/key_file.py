@@ -6,7 +6,6 @@ appends a line, and cannot lose an earlier key.
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import secrets
@@ -20,7 +19,7 @@ from quorate._platform import sync_file
 from quorate.base.errors import CallerError
 from quorate.base.limits import MIB
 from quorate.base.plain_text import quote_shell_word
-from quorate.base.saved_text import encoding_of
+from quorate.base.saved_text import decode_saved_text
 from quorate.cli.common.options import LocalPath, json_option
 from quorate.cli.output.tables import show_document, show_message
 from quorate.server.backups.encryption import KEY_BYTES, BackupKey
@@ -53,28 +52,18 @@ def _refuse_if_public(descriptor: int, name: str) -> None:
 def _parse_keys(content: bytes, name: str) -> list[BackupKey]:
     if len(content) > _FILE_BYTES_MAX:
         raise CallerError(f"{name} is too large for a key file. {_ADVICE}")
+    try:
+        lines = decode_saved_text(content).splitlines()
+    except CallerError as error:
+        raise CallerError(f"cannot read the key file {name}: {error}. {_ADVICE}") from None
     keys = []
-    for number, line in enumerate(_decode_file(content).splitlines(), 1):
+    for number, line in enumerate(lines, 1):
         digits = line.partition("#")[0].strip()
         if _KEY_PATTERN.fullmatch(digits):
             keys.append(BackupKey(bytes.fromhex(digits)))
         elif digits:
             raise CallerError(f"line {number} of {name} is not a key of 64 hexadecimal digits. {_ADVICE}")
     return keys
-
-
-def _decode_file(content: bytes) -> str:
-    return content.decode(encoding_of(content), "replace").removeprefix("\ufeff")
-
-
-def _encode_addition(content: bytes, line: str) -> bytes:
-    """Return the bytes that append `line` to a file, in its encoding. Windows PowerShell writes UTF-16."""
-    encoding = encoding_of(content)
-    if encoding in ("utf-16", "utf-32"):  # These codecs would write another byte-order mark.
-        encoding += "-le" if content.startswith(codecs.BOM_LE) else "-be"
-    if content and not _decode_file(content).endswith("\n"):
-        line = "\n" + line
-    return line.encode(encoding)
 
 
 def warn_if_key_is_in(folder: Path, key_file: Path) -> None:
@@ -114,7 +103,9 @@ def new_key_command(path: Path, as_json: bool) -> None:
         content = file.read(_FILE_BYTES_MAX + 1)
         _parse_keys(content, str(path))  # Append to no other kind of file.
         _refuse_if_public(file.fileno(), str(path))
-        file.write(_encode_addition(content, line))
+        if content and not content.endswith(b"\n"):
+            line = "\n" + line
+        file.write(line.encode())
         file.flush()
         sync_file(file.fileno())
         folder = os.open(path.parent, os.O_RDONLY)

@@ -21,7 +21,6 @@ from quorate.base.errors import CallerError, StartupError
 from quorate.base.members import Member
 from quorate.interface.membership import FIXED_REGION_MESSAGE
 from quorate.server.configuration import NodeConfiguration, check_configuration
-from quorate.server.setting_types import explain_type_error
 
 RELOADABLE_SETTINGS: Final = (
     "clock_skew_max_ms",
@@ -119,9 +118,7 @@ class ConfigurationReloader:
         try:
             wanted = msgspec.convert({**asdict(self._current_settings), **values}, NodeConfiguration, strict=False)
             check_configuration(wanted)
-        except msgspec.ValidationError as error:
-            raise CallerError(explain_type_error(error, NodeConfiguration)) from None
-        except StartupError as error:
+        except (msgspec.ValidationError, StartupError) as error:
             raise CallerError(str(error)) from None
         self._current_settings = wanted
         self._run_apply_callbacks()

@@ -48,63 +48,87 @@ def texts_in(rows):
     return [json.loads(row.values[0].data)["text"] for row in rows]
 
 
+def advice_for(text, wanted, **layout):
+    """Return the error or the notes for a file that is not read as `wanted`, and nothing if it is."""
+    try:
+        rows = open_csv(text, **layout)
+        return "" if texts_in(rows) == wanted else f"misread: {rows.notes}"
+    except CallerError as error:
+        return str(error)
+
+
 def test_each_style_of_escapes_gives_the_original_text():
     assert texts_in(open_csv(write_as_cqlsh(TEXTS), escapes="cqlsh")) == TEXTS
-    for style in ("backslash", "cqlsh", None):
-        assert texts_in(open_csv(write_csv(TEXTS, **ESCAPED), escapes=style)) == TEXTS
-    assert texts_in(open_csv('id,text\n1,"a\\nb"\n', escapes="cqlsh")) == ["a\nb"]
+    assert texts_in(open_csv(write_csv(TEXTS, **ESCAPED), escapes="backslash")) == TEXTS
     assert texts_in(open_csv('id,text\n1,27\\"\n', escapes="none")) == ['27\\"']
+    pairs = list(product(TEXTS[::7], TEXTS[::5]))
+    assert texts_in(open_csv(write_as_dsbulk(*pairs), escapes="dsbulk")) == [text for text, _ in pairs]
+    with pytest.raises(CallerError, match=r"line 2 .* --escapes backslash"):
+        open_csv('id,text\n1,"a\\nb"\n', escapes="cqlsh")
 
 
-def test_escaped_quotes_are_detected_anywhere_in_the_file():
-    texts = ["cable"] * 100 + ['27" screen', '{"a":1,"b":2}']
-    assert texts_in(open_csv(write_as_cqlsh(texts))) == texts
+@pytest.mark.parametrize("text", ['27" screen', '{"a":1,"b":2}', 'a, 27"'])
+def test_an_escaped_quote_anywhere_in_the_file_stops_the_import(text):
+    with pytest.raises(CallerError, match=r"line 102 .* --escapes cqlsh"):
+        open_csv(write_as_cqlsh(["cable"] * 100 + [text]))
 
 
-def test_standard_csv_keeps_its_backslashes():
+@pytest.mark.parametrize("delimiter", ",;\t|")
+def test_standard_csv_is_read_exactly(delimiter):
     for text in TEXTS:
-        assert texts_in(open_csv(write_csv([text, text]))) == [text, text]
-    for text in (r"C:\Users\new", json.dumps({"a": '"\n'})):
-        assert not any(open_csv(write_csv([text])).notes)
+        assert texts_in(open_csv(write_csv([text, text], delimiter=delimiter))) == [text, text]
+    assert texts_in(open_csv(write_csv(["a", "b"], delimiter=delimiter, quoting=csv.QUOTE_ALL))) == ["a", "b"]
+    for text in (r"C:\Users\new", json.dumps({"a": '"\n'}), "Dear Ann,\nthanks, bye"):
+        assert not any(open_csv(write_csv([text], delimiter=delimiter)).notes)
 
 
-@pytest.mark.parametrize("row", [r'"1","C:\new\","a"', r"1,C:\new\,a", r'1,"C:\new\",27"'])
+@pytest.mark.parametrize("row", [r'"1","C:\new\","a"', r"1,C:\new\,a"])
 def test_a_path_that_ends_with_a_backslash_is_no_escape(row):
     rows = open_csv(f"id,text,size\r\n{row}\r\n2,D:\\temp,b\r\n")
     assert texts_in(rows) == ["C:\\new\\", "D:\\temp"]
     assert not any(rows.notes)
 
 
-def test_one_such_path_does_not_hide_the_escapes_of_other_rows():
-    assert "--escapes cqlsh" in "".join(open_csv('id,text,size\n1,a,27\\"\n2,C:\\,b\n').notes)
-
-
 def test_a_file_from_cqlsh_is_exact_or_names_the_option():
     for text in TEXTS:
-        try:
-            rows = open_csv(write_as_cqlsh([text]))
-            advice = "" if texts_in(rows) == [text] else f"misread: {rows.notes}"
-        except CallerError as error:
-            advice = str(error)
+        advice = advice_for(write_as_cqlsh([text]), [text])
         assert not advice or "--escapes cqlsh" in advice, text
 
 
 def test_a_file_from_dsbulk_is_exact_or_names_the_option():
-    pairs = list(product(TEXTS[::7], TEXTS[::5]))
-    assert texts_in(open_csv(write_as_dsbulk(*pairs), escapes="dsbulk")) == [text for text, _ in pairs]
     for text, other in product(TEXTS, ["", '"', "\\", "\\t", ",\\"]):
-        try:
-            rows = open_csv(write_as_dsbulk((text, other), (other, text)))
-            advice = "" if texts_in(rows) == [text, other] else f"misread: {rows.notes}"
-        except CallerError as error:
-            advice = str(error)
+        advice = advice_for(write_as_dsbulk((text, other), (other, text)), [text, other])
         assert not advice or "--escapes dsbulk" in advice, (text, other)
 
 
-@pytest.mark.parametrize("text", [r"^\+[0-9]$", r"C:\Users", "C:\\"])
-def test_dsbulk_is_detected_by_a_backslash_that_no_other_style_writes(text):
-    texts = ['{"a":1}', r"CORP\tom", text]
-    assert texts_in(open_csv(write_as_dsbulk(*[(one, "") for one in texts]))) == texts
+@pytest.mark.parametrize("delimiter", "\t|")
+def test_a_file_without_quoting_is_read_exactly_or_refused(delimiter):
+    titles = ["Song", '"Night Shift', 'Mix 12"', '"Heroes"', '"Weird Al" sings', '"', '""', 'a "b" c']
+    for texts in product(titles, repeat=3):
+        rows = [("id", "text", "year"), *[(str(number), text, "1999") for number, text in enumerate(texts)]]
+        file = "".join(delimiter.join(row) + "\n" for row in rows)
+        assert texts_in(open_csv(file, quotes=False)) == list(texts)
+        advice = advice_for(file, list(texts))
+        assert not advice or ("--no-quotes" in advice and "misread" not in advice), texts
+
+
+def test_stray_quotes_that_join_rows_of_csv_give_a_warning():
+    file = 'id,text,year\n1,"Night,1999\n2,Song,1999\n3,Mix 12",1999\n'
+    assert "--no-quotes" in "".join(open_csv(file).notes) and not any(open_csv(file, quotes=True).notes)
+
+
+def test_needless_quotes_in_a_tsv_need_the_option():
+    file = 'id\ttext\n1\t"Smith, Ann"\n'
+    assert "--quotes" in advice_for(file, ["Smith, Ann"]) and not advice_for(file, ["Smith, Ann"], quotes=True)
+
+
+def test_a_null_shows_that_a_file_has_escapes():
+    file = "id\ttext\tclosed\n1\tDear Ann,\\nthanks\t2026\n2\tC:\\\\files\t\\N\n"
+    with pytest.raises(CallerError, match=r"line 3 .* --escapes backslash"):
+        open_csv(file)
+    assert texts_in(open_csv(file, escapes="backslash")) == ["Dear Ann,\nthanks", "C:\\files"]
+    assert "--escapes" in "".join(open_csv(file.replace("\\N", "2027")).notes)
+    assert texts_in(open_csv("id\ttext\n1\t\\N\n")) == ["\\N"], "without other backslashes, both readings agree"
 
 
 def test_a_folder_from_dsbulk_is_read_whole(tmp_path, capsys):
@@ -124,14 +148,6 @@ def test_a_folder_from_dsbulk_is_read_whole(tmp_path, capsys):
     (tmp_path / "output-000002.csv.gz").write_bytes(gzip.compress(b"id,name\n"))
     with pytest.raises(CallerError, match="another header"):
         read(True)
-
-
-@pytest.mark.parametrize("text", ['27" screen', 'Köln, "x"'])
-def test_a_file_from_cqlsh_that_a_spreadsheet_has_saved_again_is_flagged(text):
-    _, (_, cell) = csv.reader(write_as_cqlsh([text]).splitlines())
-    assert "spreadsheet" in "".join(open_csv(write_csv([cell])).notes)
-    with pytest.raises(CallerError, match="spreadsheet"):
-        open_csv(write_csv([cell]), escapes="cqlsh")
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def test_a_document_gives_the_same_items_however_it_is_saved(read, name, monkeyp
     monkeypatch.setattr(json_stream, "_READ_BYTES", 7)
     for style in ({}, {"indent": 4, "sort_keys": True}):
         text = "\n".join(json.dumps(one, ensure_ascii=False, **style) for one in DOCUMENTS[name])
-        assert read(text) == read(text, "utf-8-sig") == read(text.replace("\n", "\r\n"), "utf-16") == ROWS
+        assert read(text) == read(text, "utf-8-sig") == read(text.replace("\n", "\r\n")) == ROWS
     assert "warning" not in capsys.readouterr().err
 
 

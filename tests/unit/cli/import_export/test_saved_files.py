@@ -60,8 +60,10 @@ def read_rows(path: Path, data: bytes | None, **layout: Any) -> list[Any]:
 @pytest.mark.parametrize("text", [CSV_TEXT, JSON_LINES_TEXT, *CSV_VARIANTS, *JSON_VARIANTS])
 def test_every_file_encoding_gives_the_same_rows(tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(json_stream, "_READ_BYTES", 3)
-    for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
+    for encoding in ("utf-8", "utf-8-sig"):
         assert read_rows(tmp_path / "rows", text.encode(encoding)) == ROWS
+    for encoding in ("utf-16", "utf-16-be"):
+        assert read_rows(tmp_path / "rows", text.encode(encoding), encoding=encoding) == ROWS
     for compress in (gzip.compress, bz2.compress):
         assert read_rows(tmp_path / "rows", compress(text.encode())) == ROWS
 
@@ -77,7 +79,9 @@ def test_a_pipe_is_read_like_a_file() -> None:
 @pytest.mark.parametrize(
     ("data", "advice", "layout"),
     [
-        (CSV_TEXT.encode("cp1252"), "--encoding", {"encoding": "cp1252"}),
+        (CSV_TEXT.encode("cp1252"), "line 2 .* --encoding", {"encoding": "cp1252"}),
+        (CSV_TEXT.encode("utf-16"), "--encoding", {"encoding": "utf-16"}),
+        ("sku,city\nb2,Oslo\n".encode("utf-16-le"), "--encoding", None),
         (b"Date,2030\n" + CSV_TEXT.encode(), "--header-line", {"header_line": 2}),
         (CSV_TEXT.replace(",", "^").encode(), "--delimiter", {"delimiter": "^"}),
         (b"a;sku;b|sku\n", "--delimiter", None),
@@ -105,6 +109,13 @@ def test_files_that_earlier_releases_could_read_still_give_the_same_rows(tmp_pat
     assert read_rows(path, b"sku\na;b\n") == [{"sku": "a;b"}]
     for bad in ("{oops", "[oops", "oops"):
         assert read_rows(tmp_path / "rows.txt", f"{bad}\n{JSON_LINES_TEXT}".encode()) == [1, *ROWS]
+
+
+def test_one_damaged_row_stops_the_import_unless_the_encoding_is_named(tmp_path: Path) -> None:
+    data = CSV_TEXT.encode() + b"c3,K\xf6ln\nd4,\xc3\xb6\n"
+    with pytest.raises(CallerError, match="line 4 is not UTF-8"):
+        read_rows(tmp_path / "rows", data)
+    assert read_rows(tmp_path / "rows", data, encoding="utf-8") == [*ROWS, 4, {"sku": "d4", "city": "ö"}]
 
 
 def test_json_in_a_csv_cell_stays_text(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import subprocess
 
 import pytest
 
+from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable_json, quote_operands
 from quorate.base.saved_text import decode_saved_text
 from quorate.cli.common.options import confirm
@@ -62,7 +63,13 @@ def test_escaped_json_output_parses_to_the_same_document() -> None:
     assert json.loads(text) == HOSTILE_NAMES
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_a_saved_file_decodes_to_the_same_text_with_any_encoding_and_line_ending(encoding: str, end: str) -> None:
+def test_a_saved_file_decodes_to_the_same_text_with_any_line_ending(encoding: str, end: str) -> None:
     assert decode_saved_text(f"name = 'zoë'{end}n = 3{end}".encode(encoding)) == "name = 'zoë'\nn = 3\n"
+
+
+@pytest.mark.parametrize(("text", "encoding"), [("a", "utf-16"), ("a", "utf-16-le"), ("a", "utf-32"), ("ë", "cp1252")])
+def test_a_saved_file_in_another_encoding_is_refused(text: str, encoding: str) -> None:
+    with pytest.raises(CallerError, match="UTF-8"):
+        decode_saved_text(text.encode(encoding))

@@ -20,21 +20,22 @@ def test_a_new_key_file_is_private(tmp_path, capsys):
 
 
 @pytest.mark.parametrize("text", [DIGITS, f"\ufeff# from Windows\r\n\r\n {DIGITS.upper()} # old"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_a_new_key_follows_the_earlier_ones(text, encoding, tmp_path):
+def test_a_new_key_follows_the_earlier_ones(text, tmp_path):
     path = tmp_path / "backup.key"
     path.touch(0o600)
-    path.write_text(text, encoding)
+    path.write_text(text, "utf-8")
     assert run(["backup", "new-key", str(path)]) == 0
     old, new = read_keys(path)
     assert old.secret.hex() == DIGITS != new.secret.hex()
 
 
-@pytest.mark.parametrize("content", [b"a passphrase", DIGITS[1:].encode(), b"\xff" * 32, f"{DIGITS}\nab".encode()])
+@pytest.mark.parametrize(
+    "content", [b"a passphrase", DIGITS[1:].encode(), DIGITS.encode("utf-16"), f"{DIGITS}\nab".encode()]
+)
 def test_another_kind_of_file_is_neither_used_nor_changed_nor_quoted(content, tmp_path, capsys):
     path = tmp_path / "file"
     path.write_bytes(content)
-    with pytest.raises(CallerError, match="64 hexadecimal digits"):
+    with pytest.raises(CallerError, match=r"64 hexadecimal digits|not UTF-8"):
         read_keys(path)
     assert run(["backup", "new-key", str(path)]) == 1
     assert path.read_bytes() == content
