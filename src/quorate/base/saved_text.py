@@ -14,4 +14,4 @@ def decode_saved_text(data: bytes) -> str:
     if b"\0" not in data:
         with suppress(UnicodeDecodeError):
             return re.sub("\r\n?", "\n", data.decode("utf-8-sig"))
-    raise CallerError("it is not UTF-8 text. Save it as UTF-8")
+    raise CallerError("it is not UTF-8 text, or has zero bytes. Save it as UTF-8")

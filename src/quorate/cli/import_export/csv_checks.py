@@ -29,13 +29,13 @@ class Record(NamedTuple):
     text: str
     """The lines that the reader has consumed for it."""
     fields: list[str] | None
-    """None if the record is unreadable."""
+    """None if the record is unreadable, or does not fit the header."""
 
 
 def check_escapes(records: Iterable[Record]) -> str:
     """Check a file that is read without escapes. Return a warning, or nothing. Raises `CallerError`."""
     null_line = escape_line = 0
-    may_have_escapes = True
+    has_other_backslash = has_doubled_backslash = False
     for record in records:
         if "\\" not in record.text:
             continue
@@ -46,13 +46,16 @@ def check_escapes(records: Iterable[Record]) -> str:
                 null_line = null_line or record.line
             elif "\\" in field:
                 escape_line = escape_line or record.line
-                may_have_escapes &= has_only_escapes(field) and '"' not in field.replace('\\"', "")
+                # JSON in a field has quotes, and escapes of its own.
+                may_be_escaped = has_only_escapes(field) and '"' not in field
+                has_other_backslash |= not may_be_escaped
+                has_doubled_backslash |= may_be_escaped and "\\\\" in field
     if null_line and escape_line:
         raise CallerError(
             f"line {null_line} has \\N, the null of files with backslash escapes. To decode the backslashes, as in "
             f"line {escape_line}, add --escapes backslash. To keep them, add --escapes none"
         )
-    if escape_line and may_have_escapes:
+    if has_doubled_backslash or (escape_line and not has_other_backslash):
         return f"warning: the backslashes in line {escape_line} look like escapes, and are stored. {_ESCAPES_ADVICE}"
     return ""
 
@@ -104,10 +107,9 @@ def _joins_whole_rows(record: Record, header: Header) -> bool:
 
 
 def _needs_quotes(record: Record, header: Header) -> bool:
-    """True if the record fits the header, and has a quoted field that could not be written without quotes."""
-    fields = record.fields or []
+    """True if the record has a quoted field that could not be written without quotes."""
     special = re.compile(rf'["\r\n{re.escape(header.delimiter)}]').search
-    return len(fields) >= len(header.columns) and any(special(one) and _quote(one) in record.text for one in fields)
+    return any(special(field) and _quote(field) in record.text for field in record.fields or ())
 
 
 def _quote(field: str) -> str:

@@ -218,7 +218,7 @@ class JsonRows(LineRows):
         except msgspec.ValidationError as error:
             raise CallerError(f"not a JSON object: {error}") from None
         except (msgspec.DecodeError, RecursionError) as error:
-            raise CallerError(f"not valid JSON: {error}") from None
+            raise CallerError(f"not valid JSON, which has no NaN, Infinity or comments: {error}") from None
         return key_of(document, self._key_field), [Value(text, JSON_TYPE)]
 
 
@@ -269,7 +269,7 @@ class CsvRows(Rows):
             self.seek(*self._first_row_position)
             for line, fields in self._read_records():
                 text = b"".join(self._record_lines).decode(errors="replace")
-                yield Record(line, text, None if isinstance(fields, Rejected) else fields)
+                yield Record(line, text, None if isinstance(fields, Rejected) or not self._fits(fields) else fields)
 
     def _survey(self) -> Iterator[dict[str, str]]:
         """Yield the fields of all readable rows, and then return to the first row."""
@@ -293,8 +293,11 @@ class CsvRows(Rows):
         """Convert one CSV row into its key and values. Raises `CallerError` to reject the row."""
         return key_of(document, self._key_field), [Value(msgspec.json.encode(document), JSON_TYPE)]
 
+    def _fits(self, fields: list[str]) -> bool:
+        return len(fields) >= self._required_field_count and not any(fields[len(self._columns) :])
+
     def _fields_by_column(self, fields: list[str]) -> dict[str, str]:
-        if len(fields) < self._required_field_count or any(fields[len(self._columns) :]):
+        if not self._fits(fields):
             raise CallerError(f"the row has {len(fields)} fields, but the header has {len(self._columns)} columns")
         for index in self.header.padded:
             fields[index] = fields[index].rstrip(" ")
