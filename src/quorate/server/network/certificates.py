@@ -20,7 +20,7 @@ from quorate.base.errors import StartupError
 from quorate.base.tasks import Tasks
 from quorate.net.address import split_address
 from quorate.server.addresses import is_loopback
-from quorate.server.certificate_files import read_certificate
+from quorate.server.certificate_files import check_private_key, read_certificate
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.reloading import ConfigurationReloader
 
@@ -124,6 +124,7 @@ def peer_tls(configuration: NodeConfiguration) -> PeerTls:
     """Return the TLS settings for peers, from the configured files or else self-signed. Raises `StartupError`."""
     if not configuration.peer_certificate:
         return make_tls()
+    check_private_key(Path(configuration.peer_key), "peer_key")
     names = (configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
     return make_tls(CertificateFiles(*map(Path, names)))
 

@@ -140,6 +140,15 @@ def test_passwords_in_clear_text_cause_a_warning() -> None:
     assert "Remove tls_optional" in (clear_text_warning(exposed, True, True) or "")
 
 
+def test_a_peer_key_that_all_users_can_read_is_refused(configuration: NodeConfiguration, tmp_path: Path) -> None:
+    path = configuration.tls_certificate
+    Path(path).chmod(0o644)
+    with pytest.raises(StartupError, match="chmod o-r"):
+        PeerCertificate(
+            NodeConfiguration(peer_certificate=path, peer_key=path, peer_authority=str(tmp_path / "ca.pem"))
+        )
+
+
 def test_a_replaced_peer_certificate_is_picked_up_without_a_reload_signal(
     authority: Authority, configuration: NodeConfiguration, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
