@@ -43,7 +43,10 @@ def test_a_script_can_still_override_an_option():
     assert context.params["r"] == 2
 
 
-@pytest.mark.parametrize("line", ["backup ./x --keep 7 --keep 1", "bucket load b - --key sensor --key minute --yes"])
+@pytest.mark.parametrize(
+    "line",
+    ["keys b --prefix a --prefix b", "backup ./x --keep 7 --keep 1", "bucket load b - --key sensor --key minute --yes"],
+)
 def test_a_repeated_option_that_selects_data_is_refused(monkeypatch, capsys, line):
     monkeypatch.setattr("socket.create_connection", lambda *_: pytest.fail("the command has run"))
     assert run(line.split()) == 2

@@ -15,7 +15,10 @@ import click
 
 from quorate.cli.output.tables import show_message
 
-_SELECTING_OPTIONS: Final = ("--as", "--by", "--id", "--keep", "--key", "--region")
+_SELECTING_OPTIONS: Final = (
+    "--as", "--bucket", "--by", "--columns", "--context", "--file", "--from", "--id", "--if-context", "--keep", "--key",
+    "--prefix", "--region", "--table", "--to", "--types", "--written-between",
+)  # fmt: skip
 
 
 def check_repeated_options(command: click.Command) -> click.Command:
