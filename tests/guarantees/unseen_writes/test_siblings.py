@@ -10,8 +10,12 @@ import pytest
 
 from quorate.base.feature_level import LEVEL_0_16
 from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.transition import Stage
 from tests.support.clusters.conversion_cluster import (
+    begin_conversion,
     conflicts_at,
+    resume_conversions,
+    stall_conversions,
 )
 from tests.support.clusters.redis_cluster import RedisCluster, Regions, on_numbered_key, race, tagged_cluster
 
@@ -185,6 +189,22 @@ def test_equal_or_deleted_siblings_do_not_abort_a_change_of_conflicts() -> None:
     write_siblings(cluster, b"1", b"2", key=b"gone")
     cluster.call(cluster.first, "DEL b:gone; KV.BUCKET b conflicts=none")
     assert conflicts_at(cluster, 1) == "none"
+
+
+def test_one_of_two_racing_updates_is_refused_while_conflicts_changes() -> None:
+    cluster = RedisCluster()
+    cluster.call(cluster.first, "SET b:k 0")
+    context = cluster.context()
+    stall_conversions(cluster)
+    begin_conversion(cluster, 1, "lww", drop_siblings="false")
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.world.run(50)
+    nodes = (cluster.first, cluster.second)
+    replies = race(cluster, *[(0, node, f"KV.PUT b:k {node} CTX {context}") for node in nodes])
+    (done,) = [node for node, reply in zip(nodes, replies, strict=True) if not isinstance(reply, Exception)]
+    resume_conversions(cluster)
+    cluster.run_until(lambda: conflicts_at(cluster, 1) == "lww", "the change ends")
+    assert stored_values(cluster) == [b"%d" % done]
 
 
 def test_at_the_last_releases_level_only_an_empty_bucket_changes_without_the_option() -> None:

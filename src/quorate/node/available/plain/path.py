@@ -30,7 +30,13 @@ from quorate.node.available.plain.put import (
     witnesses_for,
 )
 from quorate.node.available.plain.replacing import REPLACING_ROUND, PlainPut, begin_second_round
-from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older, holds_elements
+from quorate.node.available.plain.rewrites import (
+    as_element_changes,
+    convert_record,
+    hiding_older,
+    holds_elements,
+    refuse_new_sibling,
+)
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
 from quorate.node.available.retries.forwarded import (
@@ -116,8 +122,9 @@ class PlainPath(Path):
 
     def _is_good_coordinator(self, put: Put) -> bool:
         request = request_of(put)
-        if request.delete and is_repeated_delete(request) and not put.is_routed:
-            # One replica orders the key's DELs, so that only one of them finds it.
+        if (put.bucket.refuses_siblings or (request.delete and is_repeated_delete(request))) and not put.is_routed:
+            # One replica orders the key's DELs, so that only one of them finds it. It also orders all puts while none
+            # may add a sibling.
             return super()._is_good_coordinator(put) and not element_coordinator(self.node, put.placement)
         return super()._is_good_coordinator(put) or (request.is_requeue and self._may_store(put))
 
@@ -198,6 +205,8 @@ class PlainPath(Path):
         if request.delete and is_repeated_delete(request) and earlier is None:
             made = made.with_body(with_delete_count(node, key, request, record, made.body))
         if bucket.converting and not made.replaces_all and not bucket.reads_latest_only:
+            if bucket.refuses_siblings and earlier is None and first is None:
+                refuse_new_sibling(record, made.body, node.ports.clock.wall_ms())
             return made.with_body(convert_record(made.body, node.ports.clock.wall_ms()))
         if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put):
             return made.with_body(hiding_older(made.body))
