@@ -490,11 +490,13 @@ def test_bucket_properties_can_be_changed_in_the_console(page: Page, node: Clust
     page.until(lambda: "Changed" in page.text("bucket-result"), "it is changed")
     page.until(lambda: "sessions" in page.text("bucket-list"), "the new row has moved the form")
     assert page["bucket-field-grace"].get_attribute("value") == "600"
-    page["bucket-field-conflicts"].send_keys("lww")
+    page.fill("bucket-field-max_size", "1GB")
+    page["bucket-field-when_full"].send_keys("evict")
     page.click("bucket-save")
-    page.click("confirm-no")  # The change would drop siblings.
+    page.click("confirm-no")  # The change would evict keys.
     shown = set(node.cli("bucket", "show", "sessions").stdout.split())
     assert {b"ttl=3600", b"conflicts=siblings", b"placement=together"} <= shown
+    assert b"when_full=evict" not in shown
 
 
 def test_the_console_shows_what_can_be_undone_and_asks_before_a_loss(page: Page, node: Cluster, client: Any) -> None:

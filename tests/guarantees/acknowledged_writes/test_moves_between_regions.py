@@ -118,7 +118,7 @@ def test_moving_a_key_works_if_the_coordinator_has_the_only_copy_in_its_region(k
 @pytest.mark.extended
 def test_moving_a_key_copies_all_its_siblings() -> None:
     cluster = LossyRegions()
-    cluster.race((0, EU[0], "SET b:from a"), (0, AP[0], "SET b:from b"))
+    cluster.race((0, EU[0], "APPEND b:from a"), (0, AP[0], "APPEND b:from b"))
     cluster.losses, cluster.deaf = 2, US
     assert cluster.call(EU[0], "RENAME b:from c:to") == b"OK"
     assert keys_after_losing(cluster, EU + AP, US[0]) == ["c:to"]

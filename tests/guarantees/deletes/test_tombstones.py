@@ -303,9 +303,11 @@ def check_nothing_comes_back(cluster: MembershipCluster) -> None:
 
 
 @pytest.mark.extended
-def test_a_node_that_misses_a_change_of_n_revives_no_deleted_value() -> None:
+def test_a_node_that_misses_a_change_of_n_revives_no_deleted_value(monkeypatch: pytest.MonkeyPatch) -> None:
     """The change of n waits for the node that is cut off, so the operator eventually aborts that change."""
     cluster = cluster_with_absent_node()
+    # The change begins as if the cut had not been noticed yet.
+    monkeypatch.setattr("quorate.node.admin.buckets.bucket_changes.plan_obstacles", lambda *_: [])
     changes = {"n": "2", "r": "1", "w": "2"}
     configure_bucket(cluster, **changes)
     delete_all_and_wait(cluster)

@@ -182,13 +182,12 @@ def export_values(cluster: SmallCluster) -> dict[bytes, list[bytes]]:
     return {key: [value.data for value in values] for key, values in rows.items()}
 
 
-def reply_to_get(cluster: SmallCluster, key: bytes) -> Any:
-    """The reply to a Redis GET."""
+def latest_sibling(cluster: SmallCluster, key: bytes) -> Any:
     session = session_of(cluster, 2)
-    session.connection.data_received(command("GET", b"b:" + key))
+    session.connection.data_received(command("KV.GET", b"b:" + key))
     cluster.world.run(20)
     (reply,) = session.replies()
-    return reply
+    return reply[1][-1][0]
 
 
 def test_an_export_has_the_oldest_sibling_first() -> None:
@@ -198,7 +197,7 @@ def test_an_export_has_the_oldest_sibling_first() -> None:
         for value, node in zip(VALUES, order, strict=False):
             assert isinstance(cluster.put(node, key, value, EMPTY_CONTEXT), PutResult)
             cluster.world.run(5)
-        assert reply_to_get(cluster, key) == VALUES[2]
+        assert latest_sibling(cluster, key) == VALUES[2]
     assert export_values(cluster) == {b"%d%d%d" % order: VALUES[:3] for order in ORDERS}
 
 
@@ -232,7 +231,7 @@ def test_an_import_keeps_the_order_of_siblings_within_a_key(
         progress = import_siblings(folder, Calls(cluster, order[::-1]))
         assert (progress.imported, progress.rejected) == (1, 0), (folder / "rejects").read_bytes()
         cluster.world.run(1_000)
-        assert reply_to_get(cluster, b"k") == VALUES[-1]
+        assert latest_sibling(cluster, b"k") == VALUES[-1]
         assert export_values(cluster) == {b"k": VALUES if conflicts == "siblings" else VALUES[-1:]}
 
 
@@ -242,7 +241,7 @@ def test_imported_siblings_keep_their_order_across_disconnected_nodes_with_skewe
     cluster.cut(1, 2)
     import_siblings(tmp_path, Calls(cluster, (1, 2)))
     assert export_values(cluster) == {b"k": VALUES}
-    assert reply_to_get(cluster, b"k") == VALUES[-1]
+    assert latest_sibling(cluster, b"k") == VALUES[-1]
 
 
 class OutOfOrderSink:

@@ -268,7 +268,7 @@ def test_a_conditional_write_forwarded_during_a_conversion_gets_a_retryable_erro
 
 
 def set_conflicts(cluster: MembershipCluster, conflicts: str) -> None:
-    configure_bucket(cluster, conflicts=conflicts)
+    configure_bucket(cluster, conflicts=conflicts, drop_siblings="true")
 
 
 def put_sibling(cluster: MembershipCluster, node: int, value: bytes, **more: Any) -> None:

@@ -21,7 +21,8 @@ class ChangedBuckets(StoredFeature):
             db.set("dropped:key", "gone")
             db.set("converted:key", "kept")
         nodes.run(release, "bucket", "delete", "dropped", "--yes")
-        nodes.run(release, "bucket", "set", "converted", "conflicts=none", *yes)
+        drop = ["--drop-siblings"] if release == CURRENT else []  # It is needed until the level is raised.
+        nodes.run(release, "bucket", "set", "converted", "conflicts=none", *yes, *drop)
 
     def check(self, nodes, node):
         assert nodes.ask("KV.BUCKET", "converted", node=node)["conflicts"] == "none"

@@ -28,7 +28,8 @@ PUT_COMMANDS = ["SET b:{k} v", "KV.PUT b:{k} v OP 7"]
 
 
 def convert_bucket_and_wait(cluster: RedisCluster, conflicts: str) -> None:
-    assert not isinstance(cluster.call(cluster.first, f"KV.BUCKET b conflicts={conflicts}"), Exception)
+    reply = cluster.call(cluster.first, f"KV.BUCKET b conflicts={conflicts} drop_siblings=true")
+    assert not isinstance(reply, Exception), reply
     cluster.world.run(5_000)
     assert cluster.nodes[cluster.first].view.bucket(b"b").properties.conflicts == conflicts
 

@@ -12,6 +12,7 @@
 - A write with a context may be refused in two cases: the context comes from a large collection whose counters may have
   grown, or it is from before the bucket left `conflicts=none` and the key may have changed. In both cases, a
   coordinator that lacks the version that was read may also refuse it.
+- A command for one value may be refused with `SIBLINGS`, but only after a put with a context or an edit.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ KEEP_LATEST: Final = "KEEP-LATEST"
 """A pseudo-command that stands for a change of `conflicts`."""
 NO_TOTALS: Final = commands.Error("ERR no totals")
 """The error for a write whose context was too small to carry the totals of a large collection's counters."""
+SIBLINGS: Final = commands.Error("SIBLINGS")
 
 _READ_COMMAND_BY_INCREMENT: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _ADDITIONS: Final = frozenset({*_READ_COMMAND_BY_INCREMENT, "HSET", "SADD", "ZADD", "PFADD"})
@@ -189,6 +191,7 @@ def _replaces_all(operation: Operation) -> bool:
 def explain(history: Sequence[Operation]) -> Verdict:
     """Search for an explanation of one key's history, and return whether the model allows it."""
     history = [one for one in history if not (one.replies == [NO_TOTALS] and _may_lack_totals(one, history))]
+    history = [one for one in history if not (one.replies == [SIBLINGS] and _may_meet_siblings(one, history))]
     parts = [part for operation in history for part in _split_into_steps(operation, history)]
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
@@ -233,6 +236,16 @@ def _removes_value_of(write: Operation, put: Operation) -> bool:
     """True if `write` returned and removed the put's value, which then cannot reappear."""
     is_taker = write.commands[0][0] in ("GETDEL", "GETSET") and write.follows is None
     return is_taker and write.replies == [put.commands[0][2]]
+
+
+def _may_meet_siblings(operation: Operation, history: Sequence[Operation]) -> bool:
+    """True if `operation` may find siblings that need a merge. SETs and increments alone leave none."""
+    return "siblings" in operation.conflicts and any(
+        _may_see(one, operation) and ("CTX" in words or "KEEPTTL" in words or words[0] == "APPEND")
+        for one in history
+        if one.replies != [SIBLINGS]
+        for words in one.commands
+    )
 
 
 def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:

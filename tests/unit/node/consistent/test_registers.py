@@ -148,7 +148,8 @@ def test_siblings_from_before_a_conversion_are_read_as_the_latest_value() -> Non
     for text in (b"1", b"2"):
         put(cluster, 1, text, context=Context({}, 0))
     assert read_values(cluster, 1) == [b"1", b"2"]
-    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"conflicts": "none"}, reply))
+    changes = {"conflicts": "none", "drop_siblings": "true"}
+    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", changes, reply))
     cluster.world.run(50)
     for node in (1, 2, 3):
         assert read_values(cluster, node) == [b"2"]
