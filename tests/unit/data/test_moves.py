@@ -111,11 +111,12 @@ def test_a_move_that_outlasts_its_lock_loses_no_data(cluster: RedisCluster, befo
 
 def test_a_rename_moves_all_siblings_of_a_key_or_none() -> None:
     cluster = RedisCluster()
-    cluster.on_both_sides("APPEND b:k one", "APPEND b:k two")
+    cluster.call(1, "SET b:k v")
+    cluster.on_both_sides("APPEND b:k 1", "APPEND b:k 2")
     cluster.call(1, "KV.BUCKET last conflicts=lww; wait 1000; PING")
     assert str(cluster.call(1, "RENAME b:k last:k")).startswith("SIBLINGS")
     assert cluster.call(1, "SET b:new old; RENAME b:k b:new; EXISTS b:k last:k") == 0
-    assert [row[0] for row in cluster.call(2, "KV.GET b:new")[1]] == [b"one", b"two"]
+    assert [row[0] for row in cluster.call(2, "KV.GET b:new")[1]] == [b"v1", b"v2"]
 
 
 @pytest.mark.parametrize("name", ["RENAME", "COPY"])

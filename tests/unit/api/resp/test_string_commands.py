@@ -50,14 +50,14 @@ def test_set_overwrites_the_values_that_its_coordinator_has_seen() -> None:
     assert values_of(session, "k") == [b"three"]
 
 
-def test_get_of_siblings_returns_the_latest_and_counts_the_conflict() -> None:
+def test_get_of_siblings_is_refused_and_counts_the_conflict() -> None:
     session = Session()
     session.call("KV.PUT", "k", "one")
     assert session.call("GET", "k") == b"one"
     assert session.store.counted == []
     session.call("KV.PUT", "k", "two", "CTX", "")
-    assert session.call("GET", "k") == b"two"
-    assert session.call("MGET", "k", "absent") == [b"two", None]
+    assert str(session.call("GET", "k")).startswith("SIBLINGS")
+    assert str(session.call("MGET", "k", "absent")).startswith("SIBLINGS")
     assert session.store.counted == ["resp_get_conflict"] * 2
 
 

@@ -26,7 +26,7 @@ RESTORED_FIELDS_BY_TYPE = {
 EXEMPT_FIELDS_BY_TYPE = {
     ClusterMetadata: {
         "ring past secrets raised_level founding_level": "The new cluster has its own.",
-        "former used_switching last_conversion grace_marks": "They describe changes of the old cluster.",
+        "former used_switching last_conversion abort_reason grace_marks": "They describe changes of the old cluster.",
         "used_bucket_epochs migration": "They decide how the backup's records are read.",
         "used_auto_replace": "It depends on the cluster's hosts and spares. The restore names it.",
         "from_first_release": "Nothing reads it.",
@@ -34,7 +34,7 @@ EXEMPT_FIELDS_BY_TYPE = {
     },
     BucketTable: {
         "copies": "It follows the number of hosts.",
-        "converts": "It describes a running change.",
+        "converts refuses_siblings": "They describe a running change.",
         "pins": "The new cluster places its own buckets.",
     },
     Index: {"id": "The index is built again."},
