@@ -74,7 +74,7 @@ def test_keys_with_the_nearest_expiry_go_first():
 def test_a_write_after_the_choice_of_its_key_survives(conflicts):
     cluster = RedisCluster(f"conflicts={conflicts} max_size=1KB when_full=evict", size=3)
     writer = session_of(cluster, cluster.first if conflicts == "none" else cluster.second)
-    cluster.nodes[cluster.first].router.on_conditional_delete = lambda key, record: writer.send("SET b:k new")
+    cluster.nodes[cluster.first].router.on_conditional_delete.append(lambda key, record: writer.send("SET b:k new"))
     assert cluster.call(1, f"SET b:k {VALUE}; wait 5000; GET b:k") == b"new"
 
 

@@ -41,7 +41,8 @@ async def delete_if_unchanged(node: NodeContext, key: bytes, digest: int, cause_
     cause = cause_of(found.record)
     request = PutRequest(bucket_name(stored_bucket), name, b"", cause, context, delete=True, condition=IF_UNCHANGED)
     limit = Limit(node.ports.clock, CLIENT if node.view.bucket(stored_bucket).uses_consensus else BACKGROUND)
-    node.on_conditional_delete(key, found.record)
+    for listener in node.on_conditional_delete:
+        listener(key, found.record)
     result = await Wait[PutResult | Failure](partial(node.route_put, request, limit=limit, caught_up=True))
     return isinstance(result, PutResult) and result.done
 

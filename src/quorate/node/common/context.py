@@ -79,7 +79,7 @@ class NodeContext:
         self.gate = WriteGate(view, self.write_holds, self.quotas)
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
         """A hook for the simulator, called when a put writes again to replace versions that its coordinator missed."""
-        self.on_conditional_delete: Callable[[bytes, Record], None] = lambda key, record: None
+        self.on_conditional_delete: list[Callable[[bytes, Record], None]] = []
         """A hook for the simulator, called with a record that this node is about to delete on its own initiative."""
 
     def place(self, bucket: BucketView, name: bytes, key: bytes) -> tuple[int, Placement]:

@@ -318,7 +318,7 @@ class Cluster:
             self.on_own_delete(node, key, record)
 
         node.router.on_second_round = noted
-        node.router.on_conditional_delete = deleting
+        node.router.on_conditional_delete.append(deleting)
 
     def _watch_rings(self, number: int, node: Node) -> None:
         """Record each ring that the node adopts, before the node's components see it."""
