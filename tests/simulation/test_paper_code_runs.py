@@ -24,13 +24,12 @@ NOT_IN_THE_SERVER = {
         ClusterView.*_as_in ClusterView.is_unchanged_since LocalRing.position LocalRing.when_newer""",
     "the server's admission knows retries and types": "Routing._admit Routing._count_write Routing._repeat_policy",
     "the server's puts may need a second round": """Operations.new_put PutOperation._new_attempt
-        Replica._merge""",
+        PutOperation._gather_facts facts_of_quorum Replica._merge""",
     "the server's reads and merges hide retries, and know collections": """Values.* Operations.new_get
         Operations.batched_result GetOperation._conclude live_result live_siblings context_of resolve_last_write_wins
         _greater_sibling""",
     "the server's links have flow control": "BulkSender.ask BulkSender.reply BulkSender.block_bytes",
     "only clients call it": "default_properties",
-    "it runs before any node, on import": "Verdict.__init__",
 }
 
 STRINGS_AND_HASHES = ("string", "hash", "siblings", "none", "expire", "range", "context", "race", "conversion")

@@ -9,7 +9,7 @@ from typing import Any
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum import quorum_put
 from quorate.dynamo.quorum.forward import ForwardTarget
-from quorate.dynamo.quorum.put_decision import TOO_FEW_COPIES, Need
+from quorate.dynamo.quorum.put_decision import Need, Verdict
 from quorate.dynamo.quorum.put_operation import PutOperation
 from quorate.dynamo.quorum.put_tally import JointPutTally
 from quorate.dynamo.quorum.replica import Replica
@@ -144,7 +144,7 @@ def an_acknowledgement_that_comes_twice_counts_twice(patches: Patches) -> None:
 @mutant("A put that may have been done is reported as not done.", (Check.FAILED_WRITE,))
 def unknown_is_called_not_done(patches: Patches) -> None:
     def carry_out(self: Any, verdict: Any, facts: Any) -> None:
-        if verdict is TOO_FEW_COPIES:
+        if verdict is Verdict.TOO_FEW_COPIES:
             self._answer(self.parts.peers.failure("unavailable", "not done", []))
         else:
             genuine(self, verdict, facts)
