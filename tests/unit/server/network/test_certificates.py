@@ -164,7 +164,7 @@ def test_a_replaced_peer_certificate_is_picked_up_without_a_reload_signal(
 
     async def renewed() -> PeerTls:
         used: asyncio.Queue[PeerTls] = asyncio.Queue()
-        peer.use = used.put_nowait
+        peer.on_reloaded.append(used.put_nowait)
         tasks = Tasks(SystemClock(), LoopScheduler(asyncio.get_running_loop()))
         peer.follow_files(tasks)
         tasks.start()
