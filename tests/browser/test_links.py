@@ -23,7 +23,7 @@ def test_a_backlog_and_an_unstable_pair_are_shown(make_cluster: MakeCluster, tmp
         regions.world.run(100)
     regions.burst(200, 50_000)
     regions.world.run(8_000)
-    status = regions.call(regions.nodes[1].admin.status).document
+    status = regions.call(regions.nodes[1].admin.inspection.status).document
     node = make_cluster(nodes=1, patient=True)
     with open_browser(tmp_path / "chromium") as driver:
         page = Page(driver, f"http://{node.members[0].http_address}")

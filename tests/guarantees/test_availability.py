@@ -400,7 +400,7 @@ def test_every_request_succeeds_at_every_step_of_a_join() -> None:
     cluster.wait_to_join(FOURTH)
     plan = cluster.plan(2, Join(f"n{FOURTH}"))["id"]
     committed: list[Any] = []
-    cluster.nodes[2].admin.commit(Join(f"n{FOURTH}"), plan, committed.append)
+    cluster.nodes[2].admin.plans.commit(Join(f"n{FOURTH}"), plan, committed.append)
     end_ms = cluster.world.now_ms + 60_000
     while FOURTH not in cluster.nodes or not cluster.steady():
         assert cluster.world.now_ms < end_ms, "the join comes to its end"

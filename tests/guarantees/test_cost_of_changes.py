@@ -57,7 +57,7 @@ class Scenario:
         admin = self.cluster.machines[self.contact].node.admin
         change = Leave(self.cluster.ring.members[-1].name)
         replies = []
-        admin.plan(change, lambda plan: admin.commit(change, plan.document["id"], replies.append))
+        admin.plans.plan(change, lambda plan: admin.plans.commit(change, plan.document["id"], replies.append))
         self.wait_until(lambda: replies and self.cluster.ring.transition is None)
 
 

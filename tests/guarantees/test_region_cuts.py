@@ -23,7 +23,7 @@ CHANGES = [
 
 
 def problems_at(cluster, node):
-    return problems_of(cluster.call(cluster.nodes[node].admin.status).document)
+    return problems_of(cluster.call(cluster.nodes[node].admin.inspection.status))
 
 
 @pytest.mark.parametrize("is_noticed", [True, False])
@@ -66,7 +66,7 @@ def test_status_advises_neither_side_to_remove_the_other():
     cluster.cut_link()
     cluster.world.run(POSSIBLY_LOST_MS + 1_000)
     for node in 1, 2:
-        remedy = cluster.call(cluster.nodes[node].admin.status).document["awaited"]["remedy"]
+        remedy = cluster.call(cluster.nodes[node].admin.inspection.status).document["awaited"]["remedy"]
         assert "force" not in remedy and "leave" not in remedy
 
 

@@ -18,7 +18,7 @@ TO_US = SwitchRegion(Region("us"))
 
 
 def deciding_region(cluster):
-    return cluster.call(cluster.nodes[1].admin.members).document["deciding_region"]
+    return cluster.call(cluster.nodes[1].admin.progress.members).document["deciding_region"]
 
 
 @pytest.mark.sample(2)
@@ -116,5 +116,5 @@ def test_an_aborted_switch_keeps_the_deciding_region():
 )
 def test_an_impossible_switch_is_refused(options, region, problem):
     cluster = TwoRegions(**options)
-    refusal = cluster.call(lambda reply: cluster.nodes[1].admin.plan(SwitchRegion(Region(region)), reply))
+    refusal = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(SwitchRegion(Region(region)), reply))
     assert refusal.kind == "caller" and problem in refusal.message

@@ -8,10 +8,12 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_14
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.membership import Replace
+from quorate.interface.reports.documents import ClusterDocument
 from quorate.interface.store import Admin
 from quorate.metadata.paxos.protocol import Assent
 from tests.support.clusters.membership_cluster import KEYS, MembershipCluster, candidacy
 from tests.support.clusters.small_cluster import messages_of, no_messages
+from tests.support.protocols.partial_replies import typed
 
 LARGE = (3, 4, 5)
 
@@ -102,8 +104,8 @@ def test_status_reports_a_host_that_cannot_vote():
     kill(cluster, [2])
     replace_disks(cluster)
     cluster.run_until(lambda: all(cluster.nodes[number].view.serves for number in LARGE))
-    status = cluster.call(cluster.nodes[1].admin.status).document
-    assert any(line.startswith("h3 cannot vote") for line in problems_of(status))
+    status = cluster.call(cluster.nodes[1].admin.inspection.status).document
+    assert any(line.startswith("h3 cannot vote") for line in problems_of(typed(ClusterDocument, status)))
 
 
 @pytest.mark.extended
@@ -126,7 +128,7 @@ def test_replacing_a_dead_host_loses_no_write_and_warns_of_none():
 
 def test_removing_workers_of_two_hosts_warns_of_lost_writes():
     cluster = unequal_hosts()
-    preview = cluster.call(lambda reply: cluster.nodes[1].admin.preview_force(["h2", "h3.1"], reply))
+    preview = cluster.call(lambda reply: cluster.nodes[1].admin.plans.preview_force(["h2", "h3.1"], reply))
     assert preview.document["losses"] == [{"bucket": None, "loses": "last_writes"}]
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from quorate.cli.connections.link import Link
+from quorate.interface.calls.reports import ShowStatus
 from quorate.interface.reports.documents import hints_document
 from tests.support.processes.cluster import Cluster, NodeProcess
 from tests.support.processes.patience import retry_until_answered
@@ -31,7 +32,7 @@ def _wait_with_hints(cluster: Cluster, begin: Callable[[], None]) -> None:
         wait_until_all_connected(link, names=("n1", "n2", "n3"))
         cluster.node(3).kill()
         write_through_n2(cluster)
-        eventually("n2 keeps hints", lambda: bool(hints_document(link.document("KV.STATUS"))["nodes"]["n2"]["homes"]))
+        eventually("n2 keeps hints", lambda: bool(hints_document(link.call(ShowStatus())).nodes["n2"].homes))
 
 
 def _deliver_hints(cluster: Cluster, begin: Callable[[], None]) -> None:

@@ -24,6 +24,7 @@ from redis.retry import Retry
 import quorate
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.cli.connections.link import Link
+from quorate.interface.calls.reports import ShowStatus
 from quorate.interface.reports.documents import hints_document
 from tests.integration.running_up import UpProcess, wait_until_gone
 from tests.support.clusters.table_cluster import TABLE, definition, item
@@ -231,7 +232,7 @@ def test_a_power_cut_during_a_repair_loses_no_acknowledged_write(start: Start) -
 
     def is_half_repaired() -> bool:
         with Link(rack.address(1)) as link:
-            hints = hints_document(link.document("KV.STATUS"))["hints"]
+            hints = hints_document(link.call(ShowStatus())).hints
         assert hints and repair.poll() is None, "the repair must still be running"
         return hints < MISSED_KEYS
 

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import redis
 
-from quorate.interface.reports.documents import hints_document
+from quorate.interface.reports.documents import ClusterDocument, hints_document
 from tests.releases.installed import Release
 from tests.support.processes import cluster
 from tests.support.processes.cluster import PATIENT_TIMEOUT_MS, free_base_port
 from tests.support.processes.settled import eventually
+from tests.support.protocols.partial_replies import typed
 
 PASSWORD = "the-password-of-the-cluster"
 COMMAND_TIMEOUT_S = 120
@@ -159,7 +160,7 @@ class Deployment:
         return self.ask("KV.STATUS").get("feature_level", 1)
 
     def hints(self) -> int:
-        return hints_document(self.ask("KV.STATUS"))["hints"]
+        return hints_document(typed(ClusterDocument, self.ask("KV.STATUS"))).hints
 
     def redis(self, node: int, user: str | None = None, password: str = PASSWORD) -> redis.Redis:
         """A client that never retries, so that each reply is that of one attempt."""

@@ -73,9 +73,9 @@ def an_operator_repairs_a_bucket():
     cluster = with_value()
     set_row(cluster, 1, b"damaged")
     admin = cluster.nodes[1].admin
-    cluster.call(partial(admin.repair, b"b"))
+    cluster.call(partial(admin.repair.start, b"b"))
     assert any("partitions left" in str(task) for task in cluster.nodes[1].ports.tasks.report())
-    cluster.run_until(lambda: cluster.call(admin.repair_status).document["complete"])
+    cluster.run_until(lambda: cluster.call(admin.repair.status).document["complete"])
     assert len(set(cluster.bodies(b"k"))) == 1
     check_weights(cluster, LeafKeysReply)
 
@@ -84,9 +84,9 @@ def an_operator_repairs_a_bucket():
 def an_operator_upgrades_and_restores():
     cluster = MembershipCluster(1, level=FEATURE_LEVEL_MIN)
     node = cluster.nodes[1]
-    cluster.call(node.admin.raise_feature_level)
+    cluster.call(node.admin.levels.raise_level)
     backed_up_epoch = node.storage.epochs.reserved + 1
-    cluster.call(partial(node.admin.begin_restore, b"", backed_up_epoch))
+    cluster.call(partial(node.admin.restores.begin, b"", backed_up_epoch))
     (actor,) = cluster.put(1, b"k", b"v").context.clock
     assert epoch_of(actor) > backed_up_epoch
 

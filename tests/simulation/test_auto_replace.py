@@ -185,7 +185,7 @@ def test_an_aborted_replacement_is_not_repeated_within_the_delay():
     hosts.each(hosts.kill, "host1")
     hosts.wait_for_stage(Stage.CONNECT)
     hosts.sleep(0.1)
-    hosts.call(hosts.last.node.admin.abort)
+    hosts.call(hosts.last.node.admin.plans.abort)
     hosts.sleep(DELAY_S - 1)
     assert hosts.counters()["auto_replacements"] == 1
 

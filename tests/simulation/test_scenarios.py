@@ -306,10 +306,10 @@ def test_a_failed_disk_does_not_stop_a_node_with_delivered_hints_from_leaving() 
     cluster.start(home)
     story.advance_ms(5_000)
     node, leave, planned = cluster.machines[1].node, Leave("n4"), []
-    node.admin.plan(leave, planned.append)
+    node.admin.plans.plan(leave, planned.append)
     while not planned and cluster.loop.now_us < 120_000_000:
         story.advance_ms(1)
-    node.admin.commit(leave, planned[0].document["id"], lambda reply: None)
+    node.admin.plans.commit(leave, planned[0].document["id"], lambda reply: None)
     while leaver.node.view.is_member and cluster.loop.now_us < 120_000_000:
         story.advance_ms(1)
     assert not leaver.node.view.is_member

@@ -47,7 +47,7 @@ class SlowLinkSimulation(ScriptedSimulation):
                 self.store(1).get(GetRequest(BUCKET, b"measured %d" % number, 3), lambda result: None)
             self.advance_ms(SPACING_MS)
         answers: list[Admin | Failure] = []
-        self.store(1).admin.staleness(BUCKET, answers.append)
+        self.store(1).admin.staleness.ask(BUCKET, answers.append)
         self.advance_ms(5_000)
         (answer,) = answers
         assert isinstance(answer, Admin) and answer.document["ready"], answer

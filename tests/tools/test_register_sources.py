@@ -123,7 +123,7 @@ class TestRegistersFromHistory:
         assert registers_of(history, [KEY], observer_of(*STORED_RECORDS), QUORUM, tombstones) == {}
 
 
-DONE = Admin({})
+DONE = Admin()
 NOT_DONE = Failure("unavailable", "no majority")
 UNKNOWN_OUTCOME = Failure("unknown", "the node died")
 QUIET_US = 1_000

@@ -7,6 +7,8 @@ import ssl
 
 import quorate
 from quorate.cli.inspection.problems import problems_of
+from quorate.interface.reports.documents import ClusterDocument
+from tests.support.protocols.partial_replies import typed
 from tests.vm.hosts import Host, report, wait_until
 from tests.vm.manual import block, quoted
 
@@ -55,7 +57,7 @@ class Cluster:
         with self.connect() as db:
 
             def is_healthy() -> bool:
-                problems = problems_of(db.status())
+                problems = problems_of(typed(ClusterDocument, db.status()))
                 report(f"problems: {problems}")
                 return not problems
 

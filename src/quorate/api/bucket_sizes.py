@@ -9,23 +9,13 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, stored_bucket
-from quorate.base.steps import Wait, run
+from quorate.base.steps import Wait
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import Store
 from quorate.metadata.users import Account
 
 
-def permitted_bucket_sizes(
-    store: Store,
-    account: Account,
-    request: SizesRequest,
-    has_left: Callable[[], bool],
-    reply: Callable[[SizesPage | Failure], None],
-) -> None:
-    run(_fetch_permitted_page(store, account, request, has_left), reply)
-
-
-async def _fetch_permitted_page(
+async def permitted_bucket_sizes(
     store: Store, account: Account, request: SizesRequest, has_left: Callable[[], bool]
 ) -> SizesPage | Failure:
     """Fetch one page. Its cursor reveals a bucket's name, so the page must end at a bucket that the user may read."""

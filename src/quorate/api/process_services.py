@@ -7,23 +7,16 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from quorate.base.measures import RequestStatistics
-from quorate.interface.backups.backups import Backups
 from quorate.interface.relay import Relay
-from quorate.interface.reports.activity import Activity
-from quorate.interface.reports.compaction import Compactions
 
 
 class ProcessServices(msgspec.Struct):
     """`server.process` sets each field once that service has started."""
 
-    backups: Backups | None = None
-    compactions: Compactions | None = None
-    """Like `backups`, None if the store is in memory."""
     settings: Callable[[], Mapping[str, str]] = dict
     """Returns the settings that CONFIG SET can change."""
     change_settings: Callable[[Mapping[str, str]], None] = lambda changes: None
-    activity: Activity | None = None
-    """The source of KV.TOP."""
+
     measures: RequestStatistics | None = None
     """The source of INFO's counts of requests."""
     relay: Relay | None = None

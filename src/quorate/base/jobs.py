@@ -27,8 +27,8 @@ class JobReport(msgspec.Struct, frozen=True):
     name: str
     subject: str
     unit: Unit
-    done: float
-    total: float | None
+    done: int | float
+    total: int | float | None
     rate_per_s: float
     seconds_left: float | None
 

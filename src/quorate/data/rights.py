@@ -1,27 +1,12 @@
-"""The rights that operations need, and the check that all front ends share."""
+"""The check of a user's rights, which all front ends share."""
 
 from __future__ import annotations
 
-from enum import Enum, auto
-
 from quorate.base.errors import Forbidden
+from quorate.interface.calls.need import Need as Need  # noqa: PLC0414
 from quorate.metadata.users import Account
 
 _BUCKET_BYTES_SHOWN = 128
-
-
-class Need(Enum):
-    """The right that a call needs. `api.resp.rights` and `api.http.routes` assign one to each command and route."""
-
-    NOTHING = auto()
-    """Any user may make the call."""
-    READ = auto()
-    """The user must be allowed to read the bucket."""
-    WRITE = auto()
-    """The user must be allowed to write the bucket."""
-    ADMIN = auto()
-    ACTION = auto()
-    """The user must be an admin, and the call is written to the audit log."""
 
 
 def require_flush(account: Account) -> None:

@@ -10,6 +10,7 @@ from msgspec import Meta
 
 from quorate.base.limits import KEY_BYTES_MAX, KIB
 from quorate.base.ranges import Key
+from quorate.interface.reports.reply import Admin
 from quorate.values.indexes.declarations import IndexType
 
 TERM_BYTES_MAX: Final = 32 * KIB
@@ -101,7 +102,7 @@ class IndexDocument(msgspec.Struct, frozen=True):
     """The share of the records that is indexed, from 0 to 1."""
 
 
-class IndexesDocument(msgspec.Struct, frozen=True):
+class IndexesDocument(Admin, frozen=True):
     """The indexes of a bucket."""
 
     indexes: list[IndexDocument]

@@ -5,13 +5,15 @@ A node is given by its name or id. To select all worker processes of a host, giv
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 
+NAME_BYTES_MAX: Final = 256
+"""Maximum length of a member's name or id."""
 FIXED_REGION_MESSAGE: Final = "a node cannot change its region. Join a new node there, and remove this one"
 
 
@@ -99,3 +101,62 @@ class AlignWorkers(msgspec.Struct, frozen=True):
 
 
 MembershipChange = AlignWorkers | Join | Leave | Replace | SetWeight | Relocate | RenameRegion | SwitchRegion
+
+
+class ChangeRequest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A change as clients send it: one JSON object with the fields of all kinds."""
+
+    kind: Literal["join", "leave", "replace", "weight", "relocate", "align", "rename", "switch"]
+    node: str = ""
+    region: str | None = None
+    by: str = ""
+    weight: int = 0
+    host: str = ""
+    zone: str = ""
+    stopped: bool = False
+    even_if_running: bool = False
+    remedy: Remedy = NO_REMEDY
+
+    def check(self) -> None:
+        """Raise `CallerError` if a name is invalid, or the fields contradict each other."""
+        check_remedy(self.remedy, self.stopped and self.kind in ("leave", "replace"))
+        if self.region is None and self.kind == "switch":
+            raise CallerError("a switch needs 'region'")
+        if self.kind == "align":
+            if self.node or self.region is not None:
+                raise CallerError("'align' applies to all members, so it takes no node or region")
+        elif self.region is None and self.kind != "rename":
+            check_node_name(self.node, "'node'")
+        elif self.kind not in ("join", "leave", "rename", "switch"):
+            raise CallerError(FIXED_REGION_MESSAGE)
+        elif self.node:
+            raise CallerError("name a node or a region, not both")
+        if self.by or self.kind == "replace":
+            check_node_name(self.by, "'by'")
+
+    def change(self) -> MembershipChange:
+        target = self.node if self.region is None else Region(self.region)
+        match self.kind:
+            case "join":
+                return Join(target)
+            case "leave":
+                return Leave(target, stopped=self.stopped, even_if_running=self.even_if_running, remedy=self.remedy)
+            case "replace":
+                return Replace(
+                    self.node, self.by, stopped=self.stopped, even_if_running=self.even_if_running, remedy=self.remedy
+                )
+            case "weight":
+                return SetWeight(self.node, self.weight)
+            case "relocate":
+                return Relocate(self.node, self.host, self.zone)
+            case "align":
+                return AlignWorkers()
+            case "rename":
+                return RenameRegion(self.region or "", self.by)
+            case "switch":
+                return SwitchRegion(Region(self.region or ""))
+
+
+def check_node_name(name: str, what: str) -> None:
+    if not 1 <= len(name.encode(errors="surrogatepass")) <= NAME_BYTES_MAX:
+        raise CallerError(f"{what} must be a node's name or id, of 1 to {NAME_BYTES_MAX} bytes")

@@ -10,7 +10,7 @@ deleting or replacing the bucket starts a new one. A counter is stored as *shard
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -22,18 +22,20 @@ from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutReply,
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling
+from quorate.interface.calls.call import AdminCall, R, Reply
+from quorate.interface.calls.restores import RestoredKeys
 from quorate.interface.durability import Durability
 from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.interface.local_reads import LocalReader
-from quorate.interface.membership import NO_REMEDY, MembershipChange, Remedy
 from quorate.interface.merged_backups import Source
 from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
 from quorate.interface.quotas import QuotaState
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
+from quorate.interface.reports.buckets import EpochIds, ShownProperties
+from quorate.interface.reports.reply import Admin as Admin  # noqa: PLC0414
 from quorate.interface.undo import UndoAdmin
 from quorate.metadata.bucket_epochs import Author
-from quorate.metadata.users import PasswordHash, UserChange
 from quorate.values.elements.changes import ALWAYS
 from quorate.values.indexes.declarations import Index, IndexChange
 from quorate.values.pages.missing import PagesMissing
@@ -127,20 +129,6 @@ class KeysPage(msgspec.Struct, frozen=True):
     """The value of each key, if values were requested."""
     incomplete: bool = False
     """True if too few replicas have answered a partial index query, so that keys may be missing or outdated."""
-
-
-RotationStep = Literal["status", "begin", "finish", "finish now"]
-"""A step in changing the cluster's secret (`node.admin.secret_rotation`)."""
-
-
-BucketEpochStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
-"""A step in replacing a bucket's contents atomically. `ClusterAdmin.change_bucket_epoch` describes each."""
-
-
-class Admin(msgspec.Struct, frozen=True):
-    """The reply to an admin command: a JSON document of one of the types in `interface.reports.documents`."""
-
-    document: dict[str, Any]
 
 
 RestoredRecord = tuple[bytes, bytes, bytes]
@@ -268,18 +256,6 @@ class ClusterMember(Protocol):
         """From now on, call `deliver(channel, message, sharded)` for each Pub/Sub message from another node."""
 
 
-class AutoReplaceAdmin(Protocol):
-    """Controls the automatic replacement of dead hosts. Each method replies with an `AutoReplaceDocument`."""
-
-    def show(self, reply: Callable[[Admin | Failure], None]) -> None: ...
-
-    def set_delay(self, delay_s: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Set the delay, or 0 for off. Earlier replacements then no longer count towards the limits."""
-
-    def forget_spare(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Stop expecting a spare. Fails with `caller` if it is unknown, or still running."""
-
-
 class HistoryWindow(Protocol):
     """What a node reports to front ends about the cluster's history."""
 
@@ -293,34 +269,13 @@ class HistoryWindow(Protocol):
 
 
 class ClusterAdmin(Protocol):
-    """Inspects and changes the cluster: members, buckets, users, repair and restore."""
+    """Takes the operators' calls, and the changes of whole buckets that data commands need too."""
 
-    def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with the key's slot, partition and preference list, and with what each replica holds."""
-
-    def status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with a `ClusterDocument`: the cluster as this node sees it, and every reachable node's own report."""
-
-    def staleness(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with a `StalenessDocument`: the estimated chance that a read sees a write, by the time since that write
-        was acknowledged. An empty `bucket` selects the default properties."""
-
-    def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        """Start anti-entropy between this node and all others, unless such a pass is already running. It covers
-        `bucket`, or all buckets if that is empty. Replies immediately, like `repair_status`."""
-
-    def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with the progress of the latest anti-entropy pass that `repair` started."""
-
-    def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Prepare this node for a restore. The reply's `empty` is True if the node has no keys in `bucket` (b"": any).
-
-        `known_epoch` is the highest epoch of any actor id in the backup (`dynamo.versions.actor`), not a bucket's
-        epoch. New writes must use higher ones, or restored records could appear to supersede them.
-        """
+    def call(self, call: AdminCall[R], reply: Reply[R]) -> None:
+        """Carry out an operator's call (`interface.calls`) that needs no user's session."""
 
     def restore(
-        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+        self, records: Sequence[RestoredRecord], reply: Reply[RestoredKeys], source: Source | None = None
     ) -> None:
         """Merge `records` from a backup into their replicas, and reply when W replicas have each. It is idempotent.
 
@@ -328,15 +283,7 @@ class ClusterAdmin(Protocol):
         that already hold keys (`interface.merged_backups`).
         """
 
-    def note_restore_progress(
-        self, backup_id: str, done: int, total: int | None, reply: Callable[[Admin | Failure], None]
-    ) -> None:
-        """List a restore among this node's jobs for a few seconds. Only the command that runs it knows its total."""
-
-    def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
-        """Refuse writes to `bucket` for `duration_ms`; 0 allows them again. An empty name selects all buckets."""
-
-    def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
+    def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Reply[ShownProperties]) -> None:
         """Change a bucket's properties, or the cluster's defaults if the name is empty.
 
         Replies when all reachable members use the change. If the change has to move data, it replies without waiting,
@@ -361,14 +308,14 @@ class ClusterAdmin(Protocol):
     def flush_buckets(
         self,
         buckets: Sequence[bytes],
-        reply: Callable[[Admin | Failure], None],
+        reply: Reply[EpochIds],
         spared: Sequence[bytes] = (),
         by: Author | None = None,
         is_partial: bool = False,
     ) -> None:
         """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` lists buckets to exclude
         from `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard_name`). Unlike `delete_buckets`, this
-        keeps a bucket's staged and previous contents (`change_bucket_epoch`), and it needs all members if a bucket is
+        keeps a bucket's staged and previous contents, and it needs all members if a bucket is
         always writable. A failure means that nothing was deleted, unless its kind is `unknown`.
 
         With `by`, buckets that have the property `undo` keep their keys for a rollback, and one member may be away.
@@ -384,7 +331,7 @@ class ClusterAdmin(Protocol):
     def delete_buckets(
         self,
         buckets: Sequence[bytes],
-        reply: Callable[[Admin | Failure], None],
+        reply: Reply[EpochIds],
         if_live: int | None = None,
         force: bool = False,
         by: Author | None = None,
@@ -397,95 +344,8 @@ class ClusterAdmin(Protocol):
         members are enough to acknowledge a write on their own.
         """
 
-    def change_bucket_epoch(
-        self,
-        bucket: bytes,
-        step: BucketEpochStep,
-        staged: int,
-        reply: Callable[[Admin | Failure], None],
-        force: bool = False,
-    ) -> None:
-        """Take one step in replacing the contents of a bucket, or of `ALL_BUCKETS`.
-
-        - `stage` creates an empty epoch, to be filled while clients still use the live one.
-        - `swap` makes the staged epoch live, and `cancel` drops it. For both, `staged` must be its id.
-        - `rollback` swaps the live epoch with the previous one. If `staged` is not 0, it must be the ring version of
-          the bucket's last change.
-        - `prune` drops the previous epoch.
-
-        The reply has the epoch ids `live`, `previous` and `staged`. `force` works as in `delete_buckets`.
-        """
-
-    def swap_buckets(
-        self, staged: dict[bytes, int], reply: Callable[[Admin | Failure], None], force: bool = False
-    ) -> None:
-        """Take the step `swap` in all of these buckets, or in none. `staged` has the id of each one's staged epoch."""
-
-    def set_user(
-        self, name: str, change: UserChange, password: PasswordHash | None, reply: Callable[[Admin | Failure], None]
-    ) -> None:
-        """Add a user, or change a user's rights. A `password` becomes valid in addition to the user's existing ones.
-        Replies with the list of all users, once all reachable members use the change."""
-
-    def delete_user(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Delete a user. Replies like `set_user`."""
-
-    def plan(self, change: MembershipChange, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with a `PlanDocument` that shows what `change` would do. It changes nothing."""
-
-    def commit(self, change: MembershipChange, plan_id: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Start `change`, whose `plan_id` came from `plan`. Replies like `transfers` once the members have agreed on
-        it. Fails with `caller` if the ring has changed since the plan was made."""
-
-    def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Undo the running membership change if that is still possible. Replies like `transfers`."""
-
-    def force(
-        self,
-        lost: list[str],
-        reply: Callable[[Admin | Failure], None],
-        even_if_running: bool = False,
-        remedy: Remedy = NO_REMEDY,
-    ) -> None:
-        """Remove the members `lost` without a vote, for when a majority is permanently gone. Data that only they hold
-        is given up. Replies like `transfers`.
-
-        Fails with `caller` if one of them still answers and `even_if_running` is False. It also fails if transactions
-        could remain half-applied and `remedy` does not say what to do about them.
-        """
-
-    def preview_force(
-        self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
-    ) -> None:
-        """A dry run of `force`. The reply has `warnings`, `losses`, and in `blocked` any reason to refuse it."""
-
-    def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with a `TransfersDocument`, which shows the progress of the running membership change."""
-
-    def members(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with a `MembersDocument`, which lists the members and the nodes that are waiting to join."""
-
-    def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
-        """Take one step in rotating the cluster's secret. Repeating a step has no effect.
-
-        The reply has `ring_version`, `rotating`, `missing` (the members that lack the new secret) and `owes` (whether a
-        removed node may still have writes to hand over). While `missing` or `owes` is set, the step `finish` fails with
-        `caller`. The step `finish now` succeeds anyway, and locks those nodes out.
-        """
-
-    @property
-    def auto_replace(self) -> AutoReplaceAdmin: ...
-
     @property
     def history(self) -> HistoryWindow: ...
-
-    def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Reply with the cluster's `feature_level`, which selects the data formats in use, and with the highest level
-        that each member supports (`supported`; null if it did not answer)."""
-
-    def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
-        """Raise the feature level to the highest that all members support, and reply like `feature_level`. Fails with
-        `unavailable` if a member does not answer, and with `caller` if one supports no higher level."""
 
 
 class Indexes(Protocol):

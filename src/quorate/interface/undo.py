@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.interface.reports.buckets import EpochIds
+from quorate.interface.reports.reply import Admin
 from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.undo import KeptVersions
 from quorate.metadata.undo_losses import shown_name, without_implied
@@ -40,7 +42,7 @@ class UndoDocument(msgspec.Struct, frozen=True):
     """The size of one copy of the keys. Null if `keys` is, or if they were deleted below feature level 14."""
 
 
-class RollbackPreview(msgspec.Struct, frozen=True):
+class RollbackPreview(Admin, frozen=True):
     """What a rollback would do."""
 
     undoes: UndoDocument | None
@@ -73,9 +75,9 @@ class UndoAdmin(Protocol):
         """Count what `roll_back` would return and hide."""
 
     def roll_back(
-        self, bucket: bytes, undo_id: int, by: Author, reply: Callable[[Any], None], force: bool = False
+        self, bucket: bytes, undo_id: int, by: Author, reply: Callable[[EpochIds | Failure], None], force: bool = False
     ) -> None:
-        """Take the step `rollback` of `ClusterAdmin.change_bucket_epoch`. Unless `undo_id` is 0, revert only that
+        """Swap the live epoch with the previous one. Unless `undo_id` is 0, revert only that
         flush or deletion. Such a request is safe to repeat."""
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -185,17 +185,6 @@ def without_user(users: Users, name: str) -> dict[str, User]:
 def without_passwords(users: Users) -> dict[str, User]:
     """Return `users` without password hashes, for copies of the metadata that leave the cluster."""
     return {name: replace(user, passwords=[]) for name, user in users.items()}
-
-
-def users_document(users: Users) -> dict[str, Any]:
-    """Return the users as a document for operators, with the number of each user's passwords in place of their
-    hashes."""
-    return {
-        name: {"admin": user.admin, "read": user.read, "write": user.write, "passwords": len(user.passwords)}
-        | ({} if user.may_flush else {"flush": False})
-        | ({"monitor": True} if user.may_monitor and not user.admin else {})
-        for name, user in sorted(users.items())
-    }
 
 
 def _check_user_name(name: str) -> None:

@@ -342,7 +342,7 @@ def reconnect(cluster: MembershipCluster) -> None:
 
 def force_out_lost_members(cluster: MembershipCluster, **more: bool) -> Admin | Failure:
     result: Admin | Failure = cluster.call(
-        lambda reply: cluster.nodes[1].admin.force([f"n{number}" for number in LOST], reply, **more)
+        lambda reply: cluster.nodes[1].admin.plans.force([f"n{number}" for number in LOST], reply, **more)
     )
     return result
 

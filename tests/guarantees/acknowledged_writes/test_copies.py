@@ -139,7 +139,7 @@ def set_bucket(cluster: MembershipCluster, bucket: bytes, **changes: str) -> Adm
 
 
 def status_warnings(cluster: MembershipCluster) -> list[str]:
-    answer = cluster.call(cluster.nodes[1].admin.status)
+    answer = cluster.call(cluster.nodes[1].admin.inspection.status)
     assert isinstance(answer, Admin)
     return [warning["text"] for warning in answer.document["warnings"]]
 
@@ -197,7 +197,7 @@ def test_an_explicit_replica_count_does_not_change_when_hosts_join() -> None:
 
 def test_one_of_three_hosts_can_leave_only_after_the_operator_lowers_n() -> None:
     cluster = grown_to_three_nodes()
-    refused = cluster.call(lambda reply: cluster.nodes[1].admin.plan(Leave("n3"), reply))
+    refused = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(Leave("n3"), reply))
     assert isinstance(refused, Failure) and "lower n with `quorate bucket set`" in refused.message
     assert isinstance(set_bucket(cluster, DEFAULTS, n="2"), Admin)
     cluster.until_steady()
@@ -271,7 +271,7 @@ def test_a_rack_that_returns_after_a_long_outage_keeps_all_its_data(how: str) ->
         cluster.world.run(2_000)
     collect_tombstones(cluster, *OTHERS)
     assert cluster.counter("records_collected") == 0, "three members have not given their word"
-    assert set(cluster.nodes[4].admin.inspection.report()["sweep"]["waits_for"]) <= {"n1", "n2", "n3"}
+    assert set(cluster.nodes[4].admin.inspection.report().document["sweep"]["waits_for"]) <= {"n1", "n2", "n3"}
     if how == "cut off":
         cluster.heal()
     else:

@@ -44,7 +44,7 @@ DISK_ERRORS = ["EIO: input/output error", "EROFS: read-only file system", "ENOSP
 
 
 def fetch_node_report(cluster: SmallCluster, number: int, asked: int) -> dict[str, Any]:
-    document = cluster.call(cluster.nodes[asked].admin.status).document
+    document = cluster.call(cluster.nodes[asked].admin.inspection.status).document
     report: dict[str, Any] = document["members"][number - 1]["report"]
     return report
 
@@ -258,7 +258,7 @@ def test_a_node_without_its_directory_accepts_no_writes() -> None:
     engine.free_fraction = gone
     cluster.world.run(2_000)
     assert "the data directory is gone" in cluster.nodes[1].read_only_mode.reason
-    assert cluster.nodes[1].admin.inspection.report()["state"] == "fenced"
+    assert cluster.nodes[1].admin.inspection.report().document["state"] == "fenced"
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult), "another node coordinates"
     cluster.kill(2)
     cluster.kill(3)

@@ -8,6 +8,7 @@ import pytest
 
 from quorate.base.feature_level import LEVEL_0_16
 from quorate.cli.inspection.problems import problems_of
+from quorate.interface.reports.documents import ClusterDocument
 from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
 from quorate.node.common.disks.disk_health import HUNG_SYNC_MS, UNRESPONSIVE_MS
 from quorate.node.common.disks.messages import DiskNotice, SyncProbe
@@ -17,6 +18,7 @@ from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.table_cluster import TableCluster, item
 from tests.support.protocols.cluster_client import ClusterClient, server_of
+from tests.support.protocols.partial_replies import typed
 
 CONFLICTS = ("siblings", "lww", "none")
 WRITES = ("SET b:k{} v", "INCR b:n{}", "SADD b:s{} x", "SPOP b:s{}", "HSET b:h{} f v", "EXPIRE b:k{} 99", "DEL b:k{}")
@@ -79,7 +81,7 @@ def write_for(cluster, nodes, duration_ms):
 
 
 def status(cluster, node):
-    return MembershipCluster.call(cluster, cluster.nodes[node].admin.status).document
+    return MembershipCluster.call(cluster, cluster.nodes[node].admin.inspection.status).document
 
 
 def disk_states(cluster, node=1):
@@ -189,7 +191,9 @@ def test_status_names_the_disk_from_every_node():
     cluster, disks = with_disks()
     hang(cluster, disks, 3)
     for node in cluster.nodes:
-        assert any("n3" in line and "disk" in line for line in problems_of(status(cluster, node)))
+        assert any(
+            "n3" in line and "disk" in line for line in problems_of(typed(ClusterDocument, status(cluster, node)))
+        )
 
 
 @pytest.mark.parametrize("command", ["KV.BUCKET c ttl=60", "KV.BUCKET c conflicts=none", "CONFIG SET as_redis yes"])
@@ -207,7 +211,10 @@ def test_status_never_advises_removing_the_hosts_that_a_withdrawn_node_misses():
     cluster.nodes[3].upkeep.collector.waits_for = lambda: [1, 2]
     cluster.world.run(POSSIBLY_LOST_MS + 5_000)
     for node in cluster.nodes:
-        assert not any("will not come back" in line and "n1" in line for line in problems_of(status(cluster, node)))
+        assert not any(
+            "will not come back" in line and "n1" in line
+            for line in problems_of(typed(ClusterDocument, status(cluster, node)))
+        )
 
 
 @pytest.mark.parametrize("command", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])

@@ -18,6 +18,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
 from quorate.interface.backups.merged_records import merged_records
+from quorate.interface.calls.restores import RestoredKeys, RestoreTarget
 from quorate.interface.merged_backups import Source
 from quorate.interface.store import Admin, ExpiryRequest, RestoredRecord
 from quorate.replica.tombstones.messages import HoldsReply
@@ -34,6 +35,7 @@ from tests.support.clusters.conversion_cluster import add, convert_bucket, conve
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 from tests.support.clusters.small_cluster import messages_to, no_messages
+from tests.support.protocols.partial_replies import typed
 from tests.support.scenarios.commands import (
     add_members_command,
     agreed_reply,
@@ -116,7 +118,7 @@ def backup_of(cluster: RedisCluster) -> list[RestoredRecord]:
 
 def restore(cluster: RedisCluster, node: int, backup: list[RestoredRecord], source: Source | None = None) -> None:
     answer = MembershipCluster.call(cluster, lambda reply: cluster.nodes[node].admin.restore(backup, reply, source))
-    assert answer == Admin({"restored": 1})
+    assert answer == RestoredKeys(1)
     cluster.world.run(1_000)
 
 
@@ -501,7 +503,7 @@ def test_a_shortened_version_vector_does_not_let_a_restore_revive_a_deleted_valu
     convert_bucket(cluster, "none")
     cluster.delete(1, b"k", None)
     convert_bucket(cluster, "lww")
-    assert merge_backup(cluster, backup, Source.WRITABLE) == Admin({"restored": 0, "deleted_since": 1})
+    assert merge_backup(cluster, backup, Source.WRITABLE) == RestoredKeys(0, deleted_since=1)
     assert agreed_values(cluster) == []
 
 
@@ -546,8 +548,8 @@ def test_a_restore_determines_the_source_of_each_backed_up_bucket() -> None:
     metadata = converted_cluster(3, "none").nodes[1].view.metadata
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(metadata).hex(), [], False, 0, [])
     backup = Backup("id", Path(), {"n1": part}, {})
-    state = {"cluster_id": metadata.ring.cluster_id, "compares": True}
-    own, foreign = MergeSources(backup, [state]), MergeSources(backup, [{**state, "cluster_id": "another"}])
+    state = typed(RestoreTarget, {"cluster_id": metadata.ring.cluster_id})
+    own, foreign = MergeSources(backup, [state]), MergeSources(backup, [state.amended(cluster_id="another")])
     assert own.of(b"b", b"b") is Source.OWN_REGISTERS
     assert own.of(b"b", b"copy") is foreign.of(b"b", b"b") is Source.REGISTERS
     assert own.of(b"other", b"b") is Source.WRITABLE

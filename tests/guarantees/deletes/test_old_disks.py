@@ -358,7 +358,7 @@ def test_a_removed_node_can_join_only_with_a_new_id() -> None:
     version = cluster.ring_now().version
     old = cluster.wait_to_join(REMOVED_MEMBER)
     assert "was removed from this cluster" in cluster.refused[old.id]
-    refused: object = cluster.call(lambda reply: cluster.nodes[1].admin.plan(Join("n2"), reply))
+    refused: object = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(Join("n2"), reply))
     assert isinstance(refused, Failure) and "no node named 'n2' is waiting to join" in refused.message
     assert cluster.ring_now().version == version
     del cluster.waiting[old.id]

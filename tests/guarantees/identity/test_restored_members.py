@@ -99,7 +99,7 @@ def test_force_recovers_the_cluster_after_a_vote_is_lost_for_good() -> None:
     cluster.world.run(10_000)
     assert isinstance(change_bucket_and_wait(cluster, 3, b"b", ttl="60"), Failure)
     forced: list[Any] = []
-    cluster.nodes[3].admin.force(["n1"], forced.append)
+    cluster.nodes[3].admin.plans.force(["n1"], forced.append)
     cluster.world.run(300_000)
     assert isinstance(forced[0], Admin)
     assert isinstance(change_bucket_and_wait(cluster, 3, b"b", ttl="60"), Admin)
@@ -121,7 +121,7 @@ def test_force_recovers_the_cluster_if_most_members_were_restored_from_snapshots
     assert isinstance(refused, Failure) and "Stop n3, run `quorate force --lost n3`" in refused.message
     cluster.kill(3)
     forced: list[Any] = []
-    cluster.nodes[1].admin.force(["n3"], forced.append)
+    cluster.nodes[1].admin.plans.force(["n3"], forced.append)
     cluster.world.run(30_000)
     assert isinstance(change_bucket_and_wait(cluster, 1, b"b", ttl="60"), Admin)
     cluster.join(3)
@@ -147,7 +147,7 @@ def test_consensus_resumes_after_force_if_most_members_were_restored_from_snapsh
     cluster.world.run(10_000)
     assert isinstance(cluster.get(1, b"k"), Failure)
     cluster.kill(3)
-    cluster.nodes[1].admin.force(["n3"], lambda outcome: None)
+    cluster.nodes[1].admin.plans.force(["n3"], lambda outcome: None)
     cluster.world.run(30_000)
     assert cluster.values(2, b"k") == [b"new"]
 
@@ -390,7 +390,7 @@ def test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(fo
         for result in (cluster.get(1, KEYS[0], 1), cluster.put(1, KEYS[0], b"second", w=1)):
             assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", WIPED_STORE_ERROR)
         assert not cluster.nodes[1].reachable(1), "/readyz"
-        status = cluster.call(cluster.nodes[1].admin.status)
+        status = cluster.call(cluster.nodes[1].admin.inspection.status)
         assert isinstance(status, Admin)
         report = status.document["members"][0]["report"]
         assert (report["state"], report["reason"], status.document["warnings"]) == ("waiting", WIPED_STORE_ERROR, [])

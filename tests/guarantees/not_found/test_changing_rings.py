@@ -318,7 +318,7 @@ def test_changing_a_large_bucket_replies_quickly_with_the_pending_properties() -
     done = cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"n": "3"}, reply))
     assert isinstance(done, Admin)
     assert (done.document["n"], done.document["becomes"]) == (1, {"n": 3, "r": 2, "w": 2})
-    told = cluster.call(cluster.nodes[1].admin.transfers)
+    told = cluster.call(cluster.nodes[1].admin.progress.transfers)
     assert isinstance(told, Admin) and told.document["buckets"] == [
         {"bucket": "b", "before": {"n": 1, "r": 1, "w": 1}, "after": {"n": 3, "r": 2, "w": 2}}
     ]

@@ -263,7 +263,7 @@ def test_a_key_is_not_reported_as_absent_while_the_only_replica_that_has_it_is_d
         assert isinstance(read, Failure) and read.kind == "unavailable"
         page = cluster.call(lambda reply, number=number: cluster.nodes[number].keys(KeysRequest(b"b"), reply))
         assert isinstance(page, Failure) or (isinstance(page, KeysPage) and page.keys == [b"k"])
-    assert cluster.nodes[1].admin.inspection.report()["filling_waits_for"] == ["n3"]
+    assert cluster.nodes[1].admin.inspection.report().document["filling_waits_for"] == ["n3"]
     cluster.join(3)
     until_filled(cluster, 1)
     for number in (1, 2, 3):
@@ -316,7 +316,7 @@ def test_force_unblocks_a_bootstrap_that_waits_for_a_dead_member() -> None:
     cluster.join(1)
     cluster.world.run(60_000)
     assert not filled(cluster, 1)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[3].admin.force(["n2"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[3].admin.plans.force(["n2"], reply)), Admin)
     cluster.until_steady()
     until_filled(cluster, 1)
     for key in KEYS:

@@ -11,6 +11,7 @@ from quorate.base.failure import Failure
 from quorate.data.session import Session as DataSession
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.interface.calls.reports import LocateKey
 from quorate.interface.store import ExpiryRequest
 from quorate.node.consistent.groups.path import change_register_expiry
 from quorate.values.requests import ForwardPut, PutRequest
@@ -83,7 +84,7 @@ def test_a_put_has_an_unknown_outcome_if_the_coordinators_disk_fails(is_fallback
 @pytest.mark.parametrize("operation", [0, 5])
 def test_a_lost_forwarded_put_has_an_unknown_outcome_unless_it_can_be_retried(operation: int) -> None:
     cluster = SmallCluster(size=5)
-    where = cluster.call(lambda reply: cluster.nodes[1].admin.where(b"b", b"k", reply)).document
+    where = cluster.call(lambda reply: cluster.nodes[1].admin.call(LocateKey(b"k", b"b"), reply)).document
     replicas = [int(name[1:]) for name in where["preference_list"]]
     outsider = next(number for number in cluster.nodes if number not in replicas)
     cluster.muted = {replicas[0], replicas[1]}

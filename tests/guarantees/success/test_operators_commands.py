@@ -31,7 +31,7 @@ def with_single_copies() -> MembershipCluster:
 
 
 def fetch_transfer_report(cluster: MembershipCluster, number: int) -> dict[str, Any]:
-    found = cluster.call(cluster.nodes[number].admin.transfers)
+    found = cluster.call(cluster.nodes[number].admin.progress.transfers)
     assert isinstance(found, Admin)
     return found.document
 
@@ -129,7 +129,7 @@ def test_a_membership_plan_reports_that_a_majority_of_members_is_lost() -> None:
     cluster.world.run(10_000)
     blocked = fetch_transfer_report(cluster, 1)["blocked"]
     assert "no majority" in blocked[0] and "`quorate force --lost n2 --lost n3 --lost n4`" in blocked[0]
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(["n2", "n3", "n4"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n2", "n3", "n4"], reply)), Admin)
     cluster.until_steady()
 
 
@@ -193,8 +193,8 @@ def test_operator_commands_fail_promptly_and_suggest_force_if_there_is_no_majori
     node, leave = cluster.nodes[1], Leave("n2", stopped=True)
     for command in (
         lambda reply: node.admin.set_bucket(DEFAULTS, {"n": "1"}, reply),
-        lambda reply: node.admin.plan(leave, reply),
-        lambda reply: node.admin.commit(leave, "0" * 16, reply),
+        lambda reply: node.admin.plans.plan(leave, reply),
+        lambda reply: node.admin.plans.commit(leave, "0" * 16, reply),
     ):
         began_ms = cluster.world.now_ms
         refused = cluster.call(command)
@@ -205,12 +205,12 @@ def test_operator_commands_fail_promptly_and_suggest_force_if_there_is_no_majori
 
 def test_force_and_status_advise_resetting_the_replica_count_while_writes_fail() -> None:
     cluster = two_nodes_with_one_lost()
-    forced = cluster.call(lambda reply: cluster.nodes[1].admin.force(["n2"], reply))
+    forced = cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n2"], reply))
     assert isinstance(forced, Admin)
     assert "quorate bucket set --defaults n=default" in forced.document["warnings"][0]
     cluster.until_steady()
     assert isinstance(cluster.put(1, b"k", b"second"), Failure), "w=2"
-    status = cluster.call(cluster.nodes[1].admin.status)
+    status = cluster.call(cluster.nodes[1].admin.inspection.status)
     assert isinstance(status, Admin)
     (warning,) = status.document["warnings"]
     assert warning["refused"] and "quorate bucket set --defaults n=default" in warning["remedy"]
@@ -219,7 +219,7 @@ def test_force_and_status_advise_resetting_the_replica_count_while_writes_fail()
     cluster.until_steady()
     assert cluster.values(1, b"k") == [b"v"]
     assert isinstance(cluster.put(1, b"k", b"second"), PutResult)
-    status = cluster.call(cluster.nodes[1].admin.status)
+    status = cluster.call(cluster.nodes[1].admin.inspection.status)
     assert isinstance(status, Admin) and not any(one["refused"] for one in status.document["warnings"])
     add_members(cluster, 3)
     assert cluster.nodes[1].bucket_properties(DEFAULTS).n == 2, "and it follows the number of hosts again"
@@ -227,7 +227,7 @@ def test_force_and_status_advise_resetting_the_replica_count_while_writes_fail()
 
 def test_adding_a_node_after_a_forced_removal_makes_the_cluster_writable_again() -> None:
     cluster = two_nodes_with_one_lost()
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(["n2"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n2"], reply)), Admin)
     cluster.until_steady()
     add_members(cluster, 3)
     assert cluster.values(3, b"k") == [b"v"]

@@ -17,9 +17,11 @@ from quorate.cli.inspection.problems import problems_of
 from quorate.cli.recovery.restore_checks import mark_as_transactional
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.membership import Join, Leave
-from quorate.interface.store import Admin, BucketEpochStep
+from quorate.interface.reports.documents import ClusterDocument
+from quorate.interface.store import Admin
 from quorate.net.messages import PeerMessage
 from quorate.node.admin.buckets.bucket_changes import CONVERSION_WAIT_MS, PLAN_WAIT_MS
+from quorate.node.admin.buckets.epoch_changes import BucketEpochStep
 from quorate.node.node import Node
 from quorate.replica.registers.emptied_note import EMPTIED_KEY
 from quorate.replica.registers.traced_buckets import TRACES_KEY
@@ -30,6 +32,7 @@ from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.register_cluster import kill_and_wait
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import session_of
+from tests.support.protocols.partial_replies import typed
 from tests.support.scenarios.transfers import (
     ACCEPT,
     EU,
@@ -68,7 +71,7 @@ def nodes_that_warn(cluster: MembershipCluster) -> list[int]:
     return [
         number
         for number in cluster.running()
-        if cluster.nodes[number].admin.inspection.report()["partial_transactions"]
+        if cluster.nodes[number].admin.inspection.report().document["partial_transactions"]
     ]
 
 
@@ -149,8 +152,8 @@ def test_a_region_that_lost_all_disks_refuses_only_the_bucket_with_transactions(
     assert [read(cluster, key) for key in ("b:x", "b:y", "locks:a")] == ["refused", "refused", 100]
     assert execute(cluster, 1, "SET", "carts:a", 1) == b"OK"
     assert nodes_marked_as_emptied(cluster) == nodes_that_warn(cluster) == list(EU)
-    status = cluster.call(cluster.nodes[2].admin.status).document
-    (line,) = [line for line in problems_of(status) if "half-applied" in line]
+    status = cluster.call(cluster.nodes[2].admin.inspection.status).document
+    (line,) = [line for line in problems_of(typed(ClusterDocument, status)) if "half-applied" in line]
     assert "bucket 'b'," in line and "n1, n3, n5" in line and line in caplog.text
 
 
@@ -203,7 +206,7 @@ def test_a_bucket_blocked_by_lost_disks_can_be_deleted_and_then_restored_from_a_
 def change_bucket_epoch(
     cluster: MembershipCluster, name: BucketEpochStep, bucket: bytes = b"b", staged: int = 0
 ) -> Any:
-    return cluster.call(lambda reply: cluster.nodes[2].admin.change_bucket_epoch(bucket, name, staged, reply))
+    return cluster.call(lambda reply: cluster.nodes[2].admin.epochs.take(bucket, name, staged, reply))
 
 
 def replace_keys(cluster: MembershipCluster, bucket: bytes = b"b") -> None:
@@ -253,7 +256,7 @@ def test_rolling_back_to_data_from_before_a_disk_loss_blocks_its_keys_again() ->
     for number in (1, 3):
         cluster.kill(number)
     cluster.world.run(SETTLED_MS)
-    change = cluster.nodes[2].admin.change_bucket_epoch
+    change = cluster.nodes[2].admin.epochs.take
     assert isinstance(cluster.call(lambda reply: change(b"b", "rollback", 0, reply, True)), Admin)
     cluster.come_back(1, 3)
     cluster.world.run(SETTLED_MS)
@@ -317,7 +320,10 @@ def test_a_running_plan_waits_for_the_operator_after_disks_are_lost(joins: bool)
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)
     assert read(cluster, credited) == "refused"
-    assert "n1, n3 started with empty disks" in cluster.call(cluster.nodes[2].admin.transfers).document["waiting"][0]
+    assert (
+        "n1, n3 started with empty disks"
+        in cluster.call(cluster.nodes[2].admin.progress.transfers).document["waiting"][0]
+    )
     assert isinstance(
         cluster.call(lambda reply: cluster.nodes[2].admin.delete_buckets([b"b", b"c", b"locks"], reply)), Admin
     )
@@ -371,7 +377,7 @@ def test_keys_on_lost_disks_stay_blocked_while_a_member_of_another_region_is_dow
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)
     assert read(cluster, credited) == "refused"
-    assert "Start or remove n7" in cluster.nodes[1].admin.inspection.report()["partial_transactions"]
+    assert "Start or remove n7" in cluster.nodes[1].admin.inspection.report().document["partial_transactions"]
     cluster.come_back(7)
     cluster.world.run(SETTLED_MS)
     assert (read(cluster, credited), nodes_that_warn(cluster)) == (("refused", [1, 3]) if transaction else (None, []))
@@ -505,9 +511,9 @@ def test_refilling_lost_disks_from_former_replicas_does_not_unblock_a_bucket() -
     until_filled(cluster, "b:x", "b:y")
     cluster.world.run(SETTLED_MS)
     assert [read(cluster, key) for key in ("b:x", "b:y")] == ["refused", "refused"]
-    assert "bucket 'b'" in cluster.nodes[1].admin.inspection.report()["partial_transactions"] and nodes_that_warn(
-        cluster
-    ) == list(EU)
+    assert "bucket 'b'" in cluster.nodes[1].admin.inspection.report().document[
+        "partial_transactions"
+    ] and nodes_that_warn(cluster) == list(EU)
     accept_partial_transactions(cluster, EU)
     until_filled(cluster)
     assert read_balances(cluster, "b:x", "b:y") == [None, 130], "the credit has returned without the debit"

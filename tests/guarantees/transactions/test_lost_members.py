@@ -42,7 +42,7 @@ def test_force_refuses_to_keep_half_a_transaction_until_the_operator_accepts_it(
     assert not any(pending_in(body or b"") for key in (b"x", b"y") for body in cluster.bodies(key))
     version = cluster.ring_now().version
     assert buckets_named_in(force_removal(cluster)) == ["b"]
-    preview = cluster.call(lambda reply: cluster.nodes[2].admin.preview_force(["n1", "n3", "n5"], reply))
+    preview = cluster.call(lambda reply: cluster.nodes[2].admin.plans.preview_force(["n1", "n3", "n5"], reply))
     assert "--delete-bucket=b" in preview.document["blocked"][0]
     assert cluster.ring_now().version == version
     assert isinstance(force_removal(cluster, remedy=ACCEPT), Admin)

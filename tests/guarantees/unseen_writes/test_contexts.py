@@ -18,6 +18,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record
 from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT, end_of_block
+from quorate.interface.calls.reports import LocateKey
 from quorate.interface.membership import Join, Leave, MembershipChange, Replace
 from quorate.interface.store import Admin, KeysRequest
 from quorate.node.common.requests.get import result_of
@@ -188,7 +189,7 @@ def test_a_put_accepts_a_context_for_its_own_key_or_for_no_key() -> None:
 
 
 def _outsider_and_replicas(cluster: SmallCluster, key: bytes) -> tuple[int, list[int]]:
-    where = cluster.call(lambda reply: cluster.nodes[1].admin.where(b"b", key, reply))
+    where = cluster.call(lambda reply: cluster.nodes[1].admin.call(LocateKey(key, b"b"), reply))
     assert isinstance(where, Admin)
     replicas = [int(name[1:]) for name in where.document["preference_list"]]
     outsider = next(number for number in cluster.nodes if number not in replicas)

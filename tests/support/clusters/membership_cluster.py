@@ -99,13 +99,13 @@ class MembershipCluster(SmallCluster):
     # --- operators ---
 
     def plan(self, node: int, change: MembershipChange) -> dict[str, Any]:
-        result = self.call(lambda reply: self.nodes[node].admin.plan(change, reply))
+        result = self.call(lambda reply: self.nodes[node].admin.plans.plan(change, reply))
         assert isinstance(result, Admin), result
         return result.document
 
     def commit(self, node: int, change: MembershipChange, plan_id: str = "") -> Admin | Failure:
         plan_id = plan_id or self.plan(node, change)["id"]
-        result: Admin | Failure = self.call(lambda reply: self.nodes[node].admin.commit(change, plan_id, reply))
+        result: Admin | Failure = self.call(lambda reply: self.nodes[node].admin.plans.commit(change, plan_id, reply))
         return result
 
     def begin(self, node: int, change: MembershipChange) -> None:
@@ -114,7 +114,7 @@ class MembershipCluster(SmallCluster):
         assert isinstance(result, Admin), result
 
     def abort(self, node: int) -> Admin | Failure:
-        result: Admin | Failure = self.call(self.nodes[node].admin.abort)
+        result: Admin | Failure = self.call(self.nodes[node].admin.plans.abort)
         return result
 
     # --- waiting ---

@@ -160,9 +160,9 @@ class Regions(RedisCluster):
     def remove_first(self, stopped: bool = False) -> list[str]:
         """Begin removing the first region, `eu`, unless the plan is blocked. Returns the reasons that block it."""
         change, node = Leave(Region("eu"), stopped=stopped), self.nodes[US[0]]
-        plan = self._call(partial(node.admin.plan, change)).document
+        plan = self._call(partial(node.admin.plans.plan, change)).document
         if not plan["blocked"]:
-            assert isinstance(self._call(partial(node.admin.commit, change, plan["id"])), Admin)
+            assert isinstance(self._call(partial(node.admin.plans.commit, change, plan["id"])), Admin)
         return plan["blocked"]
 
 

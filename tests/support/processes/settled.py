@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from quorate.cli.connections.link import Link
-from quorate.interface.reports.documents import hints_document
+from quorate.interface.reports.documents import ClusterDocument, hints_document
+from tests.support.protocols.partial_replies import typed
 
 SETTLE_TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.1
@@ -41,7 +42,7 @@ def wait_until_hints_are_delivered(link: Link) -> None:
 
     def home() -> bool:
         status = link.document("KV.STATUS")
-        hints = hints_document(status)
+        hints = hints_document(typed(ClusterDocument, status)).document
         if hints["hints"] or None in hints["nodes"].values():  # A node that did not answer may hold hints.
             return False
         return not any(member["report"].get("awaits_hints_from") for member in status["members"])

@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
+from msgspec.structs import asdict
+
 from quorate.base.admission.limit import GaveUp
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure, error_code
@@ -25,14 +27,43 @@ from quorate.dynamo.ring.buckets import BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.view import fixed_view
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, Record
+from quorate.interface.calls.access import DeleteUser, SetUser, UserRights, describe_users
+from quorate.interface.calls.call import AdminCall
+from quorate.interface.calls.maintenance import RepairDocument, ShowRepair, StartRepair
+from quorate.interface.calls.members import (
+    AbortChange,
+    CommitChange,
+    ForceCost,
+    ForceRemoval,
+    ListMembers,
+    PlanChange,
+    PreviewForce,
+    ShowTransfers,
+)
+from quorate.interface.calls.reports import EstimateStaleness, LocateKey, ShowStatus
+from quorate.interface.calls.restores import RestoredKeys
 from quorate.interface.durability import SaveStatus
 from quorate.interface.index_queries import IndexesDocument
-from quorate.interface.membership import NO_REMEDY, Join, MembershipChange, Remedy, SetWeight
+from quorate.interface.membership import ChangeRequest
 from quorate.interface.merged_backups import Source
 from quorate.interface.notifications.channels import SHARDED, Counts, Subject
 from quorate.interface.notifications.protocol import FrontEnd, RedisSettings
 from quorate.interface.own_writes import OwnWrites
+from quorate.interface.reports.activity import text_of
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.interface.reports.buckets import show_properties
+from quorate.interface.reports.documents import (
+    ClusterDocument,
+    Measurements,
+    MemberDocument,
+    MembersDocument,
+    MemberStatus,
+    PlanDocument,
+    StalenessDocument,
+    TransfersDocument,
+    WhereDocument,
+)
+from quorate.interface.reports.node_report import NodeReport
 from quorate.interface.store import (
     Admin,
     ExpiryRequest,
@@ -41,11 +72,11 @@ from quorate.interface.store import (
     KeysPage,
     KeysRequest,
     RestoredRecord,
-    RotationStep,
 )
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
+from quorate.metadata.plans.losses import Loss
 from quorate.metadata.undo import KeptVersions
-from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
+from quorate.metadata.users import User, changed_users, without_user
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.values.expiry.strings import change_expiry
@@ -545,18 +576,48 @@ class FakeStore:
         end = page[-1] + (b"" if request.reverse else b"\0") if page else b""
         return KeysPage(page, end.hex() if len(found) > request.limit else "", results)
 
-    def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(("where", bucket, key), reply, lambda: Admin({"bucket": bucket.decode(), "key": key.decode()}))
+    def call(self, call: AdminCall[Any], reply: Callable[[Any], None]) -> None:
+        """Record the call in `requests`, and reply with as little as its type allows."""
+        self._answer(call, reply, lambda: self._carry_out(call))
 
-    def status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(("status",), reply, lambda: Admin({"members": len(self.data.ring.members)}))
-
-    def staleness(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(
-            ("staleness", bucket),
-            reply,
-            lambda: Admin({"bucket": bucket.decode(errors="backslashreplace") or None, "ready": False}),
-        )
+    def _carry_out(self, call: AdminCall[Any]) -> Any:
+        ring = self.data.ring
+        match call:
+            case PlanChange():
+                return self._plan(call.change)
+            case CommitChange():
+                return self._commit(call)
+            case AbortChange() if self.data.plan is None:
+                return Failure("caller", "no plan is under way: there is nothing to abort")
+            case AbortChange():
+                self.data.plan = None
+            case ForceRemoval():
+                self.data.lost += call.lost
+            case ShowTransfers():
+                pass
+            case PreviewForce():
+                return ForceCost(["all data is lost in bucket 'b'"], [Loss("b", "all")])
+            case ListMembers():
+                return MembersDocument(ring.version, list(map(self._describe_member, ring.members)), [], [])
+            case ShowStatus():
+                members = [MemberStatus(**asdict(one), tokens=1, report=NodeReport(state="up")) for one in ring.members]
+                return ClusterDocument(ring.cluster_id, ring.version, ring.partitions, "n1", members)
+            case LocateKey():
+                return WhereDocument(text_of(call.bucket), text_of(call.key), 0, 0, [], [], [])
+            case EstimateStaleness():
+                return StalenessDocument(
+                    text_of(call.bucket) or None, "n1", 3, 2, 2, Measurements(0, 0, 1, 0), False, ""
+                )
+            case StartRepair() | ShowRepair():
+                self.repaired += [call.bucket] if isinstance(call, StartRepair) else []
+                return RepairDocument("done" if self.repaired else "idle")
+            case SetUser():
+                return self._change_users(lambda users: changed_users(users, call.name, call.change, call.password))
+            case DeleteUser():
+                return self._change_users(lambda users: without_user(users, call.name))
+            case _:
+                return NOT_FAKED if call.route else Admin()
+        return self._transfers()
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         self.published.append((channel, message, sharded))
@@ -614,14 +675,6 @@ class FakeStore:
     ) -> None:
         reply(NOT_FAKED)
 
-    def change_bucket_epoch(
-        self, bucket: bytes, step: str, staged: int, reply: Callable[[Any], None], force: bool = False
-    ) -> None:
-        self.delete_buckets([bucket], reply)
-
-    def swap_buckets(self, staged: dict[bytes, int], reply: Callable[[Any], None], force: bool = False) -> None:
-        reply(NOT_FAKED)
-
     serves = True
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> None:
@@ -639,28 +692,10 @@ class FakeStore:
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         return ((after and self.data.becoming) or self.data.buckets).properties(bucket)
 
-    def repair(self, bucket: bytes, reply: Callable[[Admin | Failure], None]) -> None:
-        self.repaired.append(bucket)
-        self.repair_status(reply)
-
-    def begin_restore(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer((bucket, known_epoch), reply, lambda: Admin({"empty": not self.data.records}))
-
     def restore(
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
     ) -> None:
-        self._answer(records if source is None else (source, records), reply, lambda: Admin({"restored": len(records)}))
-
-    def note_restore_progress(
-        self, backup_id: str, done: int, total: int | None, reply: Callable[[Admin | Failure], None]
-    ) -> None:
-        reply(Admin({}))
-
-    def hold_writes(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer((bucket, duration_ms), reply, lambda: Admin({"held_ms": duration_ms}))
-
-    def repair_status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        reply(Admin({"state": "done" if self.repaired else "idle"}))
+        self._answer(records if source is None else (source, records), reply, lambda: RestoredKeys(len(records)))
 
     def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Callable[[Admin | Failure], None]) -> None:
         try:
@@ -669,133 +704,47 @@ class FakeStore:
             reply(Failure("caller", str(error)))
             return
         self.data.buckets = table
-        reply(Admin(table.properties(bucket).with_pending_change(self.bucket_properties(bucket, after=True))))
+        reply(show_properties(table.properties(bucket), self.bucket_properties(bucket, after=True)))
 
     def without_conflicts(self, *buckets: bytes) -> None:
         for bucket in buckets:
             self.set_bucket(bucket, {"conflicts": "none"}, lambda _: None)
 
-    def set_user(
-        self, name: str, change: UserChange, password: PasswordHash | None, reply: Callable[[Admin | Failure], None]
-    ) -> None:
-        self._change_users(lambda: changed_users(self.data.users, name, change, password), reply)
-
-    def delete_user(self, name: str, reply: Callable[[Admin | Failure], None]) -> None:
-        self._change_users(lambda: without_user(self.data.users, name), reply)
-
-    def _change_users(self, change: Callable[[], dict[str, User]], reply: Callable[[Admin | Failure], None]) -> None:
+    def _change_users(self, change: Callable[[dict[str, User]], dict[str, User]]) -> dict[str, UserRights] | Failure:
         try:
-            self.data.users = change()
+            self.data.users = change(self.data.users)
         except CallerError as error:
-            reply(Failure("caller", str(error)))
-            return
-        reply(Admin(users_document(self.data.users)))
+            return Failure("caller", str(error))
+        return describe_users(self.data.users)
 
-    def plan(self, change: MembershipChange, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(change, reply, lambda: self._plan(change))
+    def _commit(self, call: CommitChange) -> TransfersDocument | Failure:
+        planned = self._plan(call.change)
+        if isinstance(planned, Failure):
+            return planned
+        if planned.id != call.plan_id:
+            return Failure("caller", f"plan {call.plan_id} does not hold any more: plan again")
+        self.data.plan = call.plan_id
+        return self._transfers()
 
-    def commit(self, change: MembershipChange, plan_id: str, reply: Callable[[Admin | Failure], None]) -> None:
-        def work() -> Admin | Failure:
-            planned = self._plan(change)
-            if isinstance(planned, Failure):
-                return planned
-            if planned.document["id"] != plan_id:
-                return Failure("caller", f"plan {plan_id} does not hold any more: plan again")
-            self.data.plan = plan_id
-            return self._transfers()
-
-        self._answer((change, plan_id), reply, work)
-
-    def abort(self, reply: Callable[[Admin | Failure], None]) -> None:
-        def work() -> Admin | Failure:
-            if self.data.plan is None:
-                return Failure("caller", "no plan is under way: there is nothing to abort")
-            self.data.plan = None
-            return self._transfers()
-
-        self._answer(("abort",), reply, work)
-
-    def force(
-        self,
-        lost: list[str],
-        reply: Callable[[Admin | Failure], None],
-        even_if_running: bool = False,
-        remedy: Remedy = NO_REMEDY,
-    ) -> None:
-        def work() -> Admin:
-            self.data.lost += lost
-            return self._transfers()
-
-        self._answer(("force", *lost, *([] if remedy == NO_REMEDY else [remedy])), reply, work)
-
-    def preview_force(
-        self, lost: list[str], reply: Callable[[Admin | Failure], None], remedy: Remedy = NO_REMEDY
-    ) -> None:
-        cost = {"warnings": ["all data is lost in bucket 'b'"], "losses": [{"bucket": "b", "loses": "all"}]}
-        self._answer(("preview_force", *lost), reply, lambda: Admin(cost))
-
-    def transfers(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(("transfers",), reply, self._transfers)
-
-    def members(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(("members",), reply, self._members)
-
-    def _plan(self, change: MembershipChange) -> Admin | Failure:
-        known = [member.name for member in self.data.ring.members]
-        if change.target not in (self.data.candidates if isinstance(change, Join) else known):
-            return Failure("caller", f"no node is called '{change.target}'")
-        fields = {"partitions_moved": 0, "fewest_moves": 0, "copies": 0, "bytes": 0}
-        kind = "weight" if isinstance(change, SetWeight) else type(change).__name__.lower()
-        plan_id = f"{kind}{self.data.ring.version}"
-        version = self.data.ring.version
-        lists: dict[str, Any] = {"flows": [], "members": [], "warnings": []}
-        return Admin({"id": plan_id, "kind": kind, "ring_version": version, **fields, **lists})
-
-    def _transfers(self) -> Admin:
-        found: dict[str, Any] = {"ring_version": self.data.ring.version, "forced": bool(self.data.lost)}
-        if self.data.plan is None:
-            return Admin({**found, "plan": None})
-        lists: dict[str, Any] = {"joining": [], "leaving": [], "stopped": [], "waiting": [], "members": []}
-        return Admin({**found, "plan": self.data.plan, "stage": "read old", "began_version": 2, **lists})
-
-    def _members(self) -> Admin:
+    def _plan(self, change: ChangeRequest) -> PlanDocument | Failure:
         ring = self.data.ring
-        fields = ("name", "number", "id", "host", "zone", "weight", "peer_address", "client_address", "http_address")
-        members = [
-            {
-                **{field: getattr(member, field) for field in fields},
-                "owns": ring.owners.count(member.number),
-                "state": "down" if member.number in self.data.down else "up",
-                "reason": "",
-                "side": "stays",
-                "confirmed": ring.version,
-                "software": "1",
-                "wire_version": 1,
-            }
-            for member in ring.members
-        ]
-        candidates = [{"name": name} for name in self.data.candidates]
-        return Admin({"ring_version": ring.version, "members": members, "candidates": candidates, "departed": []})
+        if change.node not in (self.data.candidates if change.kind == "join" else [one.name for one in ring.members]):
+            return Failure("caller", f"no node is called '{change.node}'")
+        return PlanDocument(
+            f"{change.kind}{ring.version}", change.kind, [], [], ring.version, 0, 0, 0, 0, [], [], [], []
+        )
 
-    def feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(("feature_level",), reply, lambda: Admin({"feature_level": 9, "supported": {"n1": 10}}))
+    def _transfers(self) -> TransfersDocument:
+        return TransfersDocument(self.data.ring.version, len(self.data.lost), self.data.plan)
 
-    @property
-    def auto_replace(self) -> Any:
-        def answer(*arguments: Any) -> None:
-            self._answer(("auto_replace", *arguments[:-1]), arguments[-1], lambda: Admin({}))
-
-        return SimpleNamespace(show=answer, set_delay=answer, forget_spare=answer)
+    def _describe_member(self, member: Member) -> MemberDocument:
+        ring, state = self.data.ring, "down" if member.number in self.data.down else "up"
+        facts = {"reason": "", "side": "stays", "confirmed": ring.version, "software": "1", "wire_version": 1}
+        return MemberDocument(**asdict(member), owns=ring.owners.count(member.number), state=state, **facts)
 
     @property
     def history(self) -> Any:
         return SimpleNamespace(destination="", window=None)
-
-    def raise_feature_level(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(("raise_feature_level",), reply, lambda: Admin({"feature_level": 10, "supported": {"n1": 10}}))
-
-    def rotate_secret(self, step: RotationStep, reply: Callable[[Admin | Failure], None]) -> None:
-        self._answer(("rotate_secret", step), reply, lambda: Admin({"rotating": step == "begin"}))
 
     def ring(self) -> Ring:
         return self.data.ring

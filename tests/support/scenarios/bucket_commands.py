@@ -28,7 +28,7 @@ def delete_buckets(cluster: MembershipCluster, *buckets: bytes, node: int = 1) -
 
 
 def run_load_step(cluster: MembershipCluster, name: Any, staged: int = 0, bucket: bytes = b"b") -> Any:
-    return cluster.call(partial(cluster.nodes[1].admin.change_bucket_epoch, bucket, name, staged))
+    return cluster.call(partial(cluster.nodes[1].admin.epochs.take, bucket, name, staged))
 
 
 def write(cluster: MembershipCluster, bucket: bytes, key: bytes, value: bytes, node: int = 1, **more: Any) -> Any:

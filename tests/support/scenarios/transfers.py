@@ -66,7 +66,7 @@ def force_removal(
     cluster: MembershipCluster, lost: Sequence[int] = EU, remedy: Remedy = NO_REMEDY, node: int = 2
 ) -> Any:
     names = [f"n{number}" for number in lost]
-    return cluster.call(lambda reply: cluster.nodes[node].admin.force(names, reply, remedy=remedy))
+    return cluster.call(lambda reply: cluster.nodes[node].admin.plans.force(names, reply, remedy=remedy))
 
 
 def read_balances(cluster: MembershipCluster, *keys: str) -> list[int | None]:

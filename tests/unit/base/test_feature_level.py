@@ -20,7 +20,7 @@ from tests.unit.server.cluster_files import cluster_of
 
 
 def raise_level(cluster, node=1):
-    result = cluster.call(cluster.nodes[node].admin.raise_feature_level)
+    result = cluster.call(cluster.nodes[node].admin.levels.raise_level)
     cluster.world.run(50)
     return result
 
@@ -32,12 +32,12 @@ def feature_levels(cluster):
 def run_the_previous_release(node):
     """Make `node` report only the lowest feature level as supported, as Quorate 0.10 does."""
     report = node.admin.inspection.report
-    node.admin.inspection.report = lambda: {**report(), "feature_level_max": FEATURE_LEVEL_MIN}
+    node.admin.inspection.report = lambda: report().amended(feature_level_max=FEATURE_LEVEL_MIN)
 
 
 def suggests_raising(cluster):
     return any(
-        "`quorate level raise`" in line for line in problems_of(cluster.call(cluster.nodes[1].admin.status).document)
+        "`quorate level raise`" in line for line in problems_of(cluster.call(cluster.nodes[1].admin.inspection.status))
     )
 
 
@@ -52,7 +52,7 @@ def test_a_raised_feature_level_reaches_all_members_and_survives_later_ring_chan
     cluster.begin(1, Leave("n4"))
     cluster.run_until(lambda: 4 not in cluster.nodes[1].view.names, "n4 has left")
     cluster.kill(3)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(["n3"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n3"], reply)), Admin)
     assert cluster.nodes[1].view.metadata.level == FEATURE_LEVEL_MAX
 
 
@@ -62,7 +62,7 @@ def test_a_member_with_an_older_version_blocks_raising_the_level():
     refused = raise_level(cluster)
     assert isinstance(refused, Failure) and refused.kind == "caller" and "n3" in refused.message
     assert feature_levels(cluster) == {FEATURE_LEVEL_MIN} and not suggests_raising(cluster)
-    shown = cluster.call(cluster.nodes[2].admin.feature_level).document
+    shown = cluster.call(cluster.nodes[2].admin.levels.show).document
     assert shown["supported"] == {"n1": FEATURE_LEVEL_MAX, "n2": FEATURE_LEVEL_MAX, "n3": FEATURE_LEVEL_MIN}
 
 

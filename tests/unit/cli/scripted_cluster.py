@@ -22,7 +22,7 @@ def encode_json_reply(document: Any) -> bytes:
 
 
 def report_without_plan(version: int) -> dict[str, Any]:
-    return {"ring_version": version, "forced": False, "plan": None}
+    return {"ring_version": version, "forced": 0, "plan": None}
 
 
 def report_with_plan(version: int, plan: str, stage: str = "read old", left: int = 100, **more: Any) -> dict[str, Any]:
@@ -128,7 +128,7 @@ class ScriptedCluster:
         )
 
     def ring(self, command: list[bytes]) -> bytes:
-        return encode_json_reply({"cluster_id": CLUSTER_ID, "version": 1, "members": [], "owners": []})
+        return encode_json_reply({"cluster_id": CLUSTER_ID, "version": 1, "members": [{}], "owners": [1]})
 
     def sent(self, verb: bytes) -> list[list[bytes]]:
         return [command for node in self.nodes for command in node.commands if command[0] == verb]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import threading
 from collections.abc import Callable
@@ -9,13 +10,17 @@ from contextlib import ExitStack
 
 import hiredis
 
+from quorate.api.resp.commands.native.admin import parse_call
+from quorate.base.errors import CallerError
 from tests.support.processes.free_ports import held_port
+from tests.support.protocols.partial_replies import filled
 
 Script = Callable[[list[bytes]], bytes]
 
 
 class ScriptedNode:
-    """Answers each command with the script's reply. An empty reply closes the connection."""
+    """Answers each command with the script's reply. An empty reply closes the connection. The reply to an operator's
+    call needs only the fields that matter."""
 
     def __init__(self, script: Script) -> None:
         self._script = script
@@ -58,6 +63,14 @@ class ScriptedNode:
                 reply = self._script(command)
                 if not reply:
                     return
-                connection.sendall(reply)
+                connection.sendall(_completed(command, reply))
                 if command[0] == self.last_words:
                     return
+
+
+def _completed(command: list[bytes], reply: bytes) -> bytes:
+    try:
+        body = json.dumps(filled(parse_call(command).reply_type(), json.loads(reply.partition(b"\r\n")[2]))).encode()
+    except (CallerError, ValueError):
+        return reply
+    return b"$%d\r\n%b\r\n" % (len(body), body)

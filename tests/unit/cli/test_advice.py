@@ -15,6 +15,7 @@ from quorate.cli.access.secret import _wait_for_acceptance
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
+from quorate.interface.calls.access import Rotation
 from quorate.interface.membership import Join, Leave, MembershipChange, Region, Replace
 from quorate.interface.store import Admin
 from quorate.metadata.plans.removal_advice import removal
@@ -53,7 +54,7 @@ def follow_advice(cluster: MembershipCluster, advice: str, kinds: str = ANY_COMM
         elif re.fullmatch(kinds, kind):
             if kind == "force":
                 names = [name for name in arguments if name != "--lost"]
-                forced = cluster.call(lambda reply, names=names: cluster.nodes[1].admin.force(names, reply))
+                forced = cluster.call(lambda reply, names=names: cluster.nodes[1].admin.plans.force(names, reply))
                 assert isinstance(forced, Admin), forced
             else:
                 assert arguments[-1] == "--stopped"
@@ -76,19 +77,19 @@ def follow_advice(cluster: MembershipCluster, advice: str, kinds: str = ANY_COMM
 
 
 def plan_refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
-    refused = cluster.call(lambda reply: cluster.nodes[1].admin.plan(change, reply))
+    refused = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(change, reply))
     assert isinstance(refused, Failure) and refused.kind == "caller"
     return refused.message
 
 
 def wait_for_blocked_message(cluster: MembershipCluster) -> str:
     cluster.world.run(70_000)
-    (text,) = cluster.call(cluster.nodes[1].admin.transfers).document["blocked"]
+    (text,) = cluster.call(cluster.nodes[1].admin.progress.transfers).document["blocked"]
     return str(text)
 
 
 def awaited_nodes_report(cluster: MembershipCluster) -> dict[str, Any]:
-    found = cluster.call(cluster.nodes[1].admin.status).document["awaited"]
+    found = cluster.call(cluster.nodes[1].admin.inspection.status).document["awaited"]
     assert isinstance(found, dict)
     return found
 
@@ -120,7 +121,7 @@ def test_the_suggested_commands_succeed_if_only_one_of_two_dead_nodes_is_removed
     if how == "leave":
         cluster.begin(1, Leave("n4", stopped=True))
     else:
-        assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(["n4"], reply)), Admin)
+        assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n4"], reply)), Admin)
     follow_advice(cluster, wait_for_blocked_message(cluster))
 
 
@@ -185,7 +186,7 @@ def test_status_suggests_working_commands_if_a_dead_node_blocks_a_refill(size: i
 )
 def test_the_commands_that_status_suggests_succeed_if_nodes_stay_down(size: int, dead: list[int], kind: str) -> None:
     cluster = cluster_with_dead_nodes(size, *dead)
-    document = cluster.call(cluster.nodes[1].admin.status).document
+    document = cluster.call(cluster.nodes[1].admin.inspection.status).document
     assert document["awaited"] is None, "they may just be restarting"
     cluster.world.run(POSSIBLY_LOST_MS)
     found = awaited_nodes_report(cluster)
@@ -198,7 +199,7 @@ def test_status_suggests_no_command_for_a_node_that_other_nodes_can_reach() -> N
     cluster = MembershipCluster(3)
     cluster.cut(1, 3)
     cluster.world.run(2 * POSSIBLY_LOST_MS)
-    status = cluster.call(cluster.nodes[1].admin.status).document
+    status = cluster.call(cluster.nodes[1].admin.inspection.status).document
     assert status["members"][2]["report"]["state"] == "unreachable"
     assert status["awaited"] is None
 
@@ -271,8 +272,8 @@ def test_a_write_that_only_one_host_can_store_says_that_it_needs_hosts() -> None
 
 
 def test_a_waiting_rotation_names_the_option_for_a_replaced_host(capsys: pytest.CaptureFixture[str]) -> None:
-    link = SimpleNamespace(ask_any_member=lambda *words: {"rotating": False})
-    _wait_for_acceptance(link, {"rotating": True, "owes": True}, 60)
+    link = SimpleNamespace(ask_any_member=lambda *words: Rotation(1, False))
+    _wait_for_acceptance(link, Rotation(1, True, owes=True), 60)
     assert "secret rotate --now" in capsys.readouterr().err
 
 

@@ -66,14 +66,6 @@ def test_each_outcome_has_its_exit_code(
     assert bool(out) == (code in (0, 3))
 
 
-@pytest.mark.parametrize("arguments", [["show"], ["raise", "--yes"]])
-def test_the_level_command_explains_that_a_node_is_older_than_the_cli(
-    node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str], arguments: list[str]
-) -> None:
-    assert run(["level", *arguments, "--node", node(b"-ERR unknown command 'KV.LEVEL'\r\n").address]) == 1
-    assert "Stop all nodes" in capfd.readouterr().err
-
-
 def test_get_prints_only_the_value(node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]) -> None:
     run(["get", "b", "k", "--node", node(ONE_VALUE_REPLY).address])
     assert capfd.readouterr().out == "hello"

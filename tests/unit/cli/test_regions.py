@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
 import pytest
 
 from quorate.cli.data.bucket import property_texts
@@ -13,6 +12,9 @@ from quorate.cli.inspection.staleness import print_staleness
 from quorate.cli.inspection.where import print_replicas
 from quorate.cli.output.regions import column, print_regions, regions_behind
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings
+from quorate.interface.calls.reports import RingReply
+from quorate.interface.reports.documents import ClusterDocument, StalenessDocument, WhereDocument
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.scripted_cluster import ScriptedCluster, cluster, run_command
 
 __all__ = ["cluster"]
@@ -56,29 +58,31 @@ REGION_REPORTS = [
 
 
 def test_status_shows_how_far_each_region_is_behind_the_others(capfd: pytest.CaptureFixture[str]) -> None:
-    print_regions({"regions": REGION_REPORTS})
+    print_regions(typed(ClusterDocument, {"regions": REGION_REPORTS}))
     rows = [line.split() for line in capfd.readouterr().out.splitlines()]
     assert ["region", "nodes", "up", "behind", "eu", "behind", "us"] in rows
     assert ["eu", "3", "of", "3", "–", "81", "ms"] in rows
     assert ["us", "2", "of", "3", "12.0", "min,", "3400", "writes", "–"] in rows
-    assert regions_behind({"regions": REGION_REPORTS}) == ["us is 12.0 min behind eu: 3400 writes wait"]
+    assert regions_behind(typed(ClusterDocument, {"regions": REGION_REPORTS})) == [
+        "us is 12.0 min behind eu: 3400 writes wait"
+    ]
 
 
 def test_output_has_no_region_column_if_the_cluster_has_only_one_region(capfd: pytest.CaptureFixture[str]) -> None:
-    print_regions({"members": []})
-    assert capfd.readouterr().out == "" and regions_behind({}) == []
-    assert column([{"name": "n1"}, {"name": "n2"}]) == ()
-    assert column([{"name": "n1", "region": "eu"}, {"name": "n2"}]) == ("region",)
+    print_regions(typed(ClusterDocument, {"members": []}))
+    assert capfd.readouterr().out == "" and regions_behind(typed(ClusterDocument, {})) == []
+    assert column(["", ""]) == ()
+    assert column(["eu", ""]) == ("region",)
 
 
 def test_the_where_command_shows_the_region_of_each_copy(capfd: pytest.CaptureFixture[str]) -> None:
     replicas = [{"node": "n1", "region": "eu", "state": "absent"}, {"node": "n4", "region": "us", "state": "absent"}]
     document = {"slot": 1, "partition": 0, "preference_list": ["n1"], "fallbacks": [], "replicas": replicas}
-    print_replicas(document)
+    print_replicas(typed(WhereDocument, document))
     assert ["n4", "us", "absent"] in [line.split()[:3] for line in capfd.readouterr().out.splitlines()]
     for replica in replicas:
         del replica["region"]
-    print_replicas(document)
+    print_replicas(typed(WhereDocument, document))
     assert "region" not in capfd.readouterr().out
 
 
@@ -88,7 +92,7 @@ def test_ring_ownership_shares_are_calculated_within_each_region(capfd: pytest.C
         for number, (name, region) in enumerate([("n1", "eu"), ("n2", "us"), ("n3", "us")], 1)
     ]
     document = {"cluster_id": "c", "version": 1, "members": members, "owners": [1, 1], "further": {"us": [2, 3]}}
-    print_ring(document)
+    print_ring(typed(RingReply, document))
     rows = [line.split()[:5] for line in capfd.readouterr().out.splitlines()]
     assert ["n1", "eu", "2", "100.0%", "100.0%"] in rows
     assert ["n3", "us", "1", "50.0%", "100.0%"] in rows
@@ -96,9 +100,9 @@ def test_ring_ownership_shares_are_calculated_within_each_region(capfd: pytest.C
 
 def test_a_buckets_regions_are_shown_as_they_were_set() -> None:
     properties = BucketSettings(w="each", regions="eu,us").over(BucketProperties())
-    assert property_texts(msgspec.to_builtins(properties))[:3] == ["n=3", "r=2", "w=each"]
-    assert "regions=eu,us" in property_texts(msgspec.to_builtins(properties))
-    plain = " ".join(property_texts(msgspec.to_builtins(BucketProperties())))
+    assert property_texts(properties)[:3] == ["n=3", "r=2", "w=each"]
+    assert "regions=eu,us" in property_texts(properties)
+    plain = " ".join(property_texts(BucketProperties()))
     assert plain == "n=3 r=2 w=2 conflicts=siblings ttl=0 durability=os strict=false"
 
 
@@ -115,6 +119,6 @@ def test_staleness_is_estimated_within_a_region(capfd: pytest.CaptureFixture[str
         "region": "eu",
         "regions": {"us": region_lag(81.4), "ap": region_lag()},
     }
-    print_staleness(document)
+    print_staleness(typed(StalenessDocument, document))
     text = "This holds within eu. Time until a write reaches other regions: us 81 ms. Not measured yet: ap."
     assert text in capfd.readouterr().out

@@ -32,7 +32,9 @@ def test_a_permission_error_names_the_command_and_the_missing_right(
 ) -> None:
     def script(request: list[bytes]) -> bytes:
         if request == [b"KV.RING"]:
-            body = json.dumps({"members": [{"name": name, "client_address": node.address} for name in ("n1", "n2")]})
+            body = json.dumps(
+                {"members": [{"name": name, "client_address": node.address} for name in ("n1", "n2")], "owners": [1]}
+            )
             return b"$%d\r\n%b\r\n" % (len(body), body.encode())
         return b"-NOPERM user 'shop' is no admin, and '%b' with these arguments is for admins\r\n" % request[0].lower()
 

@@ -8,14 +8,16 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.cli.inspection.problems import problems_of
 from quorate.cli.main import run
+from quorate.interface.reports.documents import ClusterDocument
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.scripted_cluster import encode_json_reply, report_without_plan
 from tests.unit.cli.scripted_node import ScriptedNode
 
 
 @pytest.fixture(scope="module")
 def status():
-    """Return the status of a cluster in which n2 cannot read its store, n3 runs the previous release, and n4 is
+    """Return the status of a cluster in which n2 cannot read its store, and n4 is
     down."""
 
     def scan(*_):
@@ -29,11 +31,7 @@ def status():
     jobs.update("restore", 0, 9_100, subject="\x1b[2J")
     cluster.world.run(1_000)  # A shorter measurement predicts no end.
     jobs.update("restore", 1_000, 9_100, subject="\x1b[2J")
-    document = cluster.call(cluster.nodes[1].admin.status).document
-    older = document["members"][2]["report"]
-    del older["tasks"]
-    older["version"] = "0.11.0"
-    return document
+    return cluster.call(cluster.nodes[1].admin.inspection.status).document
 
 
 @pytest.fixture
@@ -49,7 +47,7 @@ def test_json_output_lists_the_failing_task_and_the_nodes_without_a_report(addre
     found = json.loads(capfd.readouterr().out)
     failing = [(node, one["name"]) for node, tasks in found["nodes"].items() for one in tasks if one["errors"]]
     assert failing == [("n2", "merkle-trees")]
-    assert list(found["missing"]) == ["n3", "n4"] and "0.11.0" in found["missing"]["n3"]
+    assert list(found["missing"]) == ["n4"]
 
 
 @pytest.mark.parametrize("flags", [[], ["--all"]])
@@ -61,7 +59,7 @@ def test_text_output_escapes_errors_and_shows_idle_tasks_on_request(address, cap
 
 
 def test_status_lists_a_failing_task_as_a_problem(status):
-    assert any("merkle-trees" in line and "n2" in line for line in problems_of(status))
+    assert any("merkle-trees" in line and "n2" in line for line in problems_of(typed(ClusterDocument, status)))
 
 
 @pytest.mark.parametrize("command", ["tasks", "transfers", "status"])

@@ -77,10 +77,10 @@ def test_raising_the_level_announces_and_sets_the_safe_defaults(origin):
     set_bucket(cluster, b"other", ttl="60")
     before = safety_on_all_nodes(cluster, DEFAULTS)
     assert before["durability"] == "os"
-    announced = cluster.call(cluster.nodes[2].admin.feature_level).document["defaults_after_raise"]
+    announced = cluster.call(cluster.nodes[2].admin.levels.show).document["defaults_after_raise"]
     assert announced == {name: str(value).lower() for name, value in SAFE.items() if before[name] != value}
 
-    assert "defaults_after_raise" not in cluster.call(cluster.nodes[1].admin.raise_feature_level).document
+    assert "defaults_after_raise" not in cluster.call(cluster.nodes[1].admin.levels.raise_level).document
     cluster.world.run(50)
     assert safety_on_all_nodes(cluster, b"new") == safety_on_all_nodes(cluster, b"other") == SAFE
     assert safety_on_all_nodes(cluster, b"own") == {"durability": "os", "read_lease": True, "undo": 5}

@@ -46,7 +46,7 @@ def test_a_property_is_refused_below_the_feature_level_that_it_declares(level, m
 
 def merge_limit_hours(cluster, bucket):
     """The age of the oldest backup that may be merged into `bucket`, or into all buckets."""
-    state = admin_document(cluster.call(partial(cluster.nodes[2].admin.begin_restore, bucket, 0)))
+    state = admin_document(cluster.call(partial(cluster.nodes[2].admin.restores.begin, bucket, 0)))
     return round(state["grace_ms"] / HOUR_MS)
 
 

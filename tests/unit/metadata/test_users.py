@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.errors import CallerError
+from quorate.interface.calls.access import describe_users
 from quorate.metadata.users import (
     PATTERNS_MAX,
     RIGHTS_CACHE_BUCKETS_MAX,
@@ -17,7 +18,6 @@ from quorate.metadata.users import (
     find_generated_password_match,
     find_scrypt_match,
     hash_generated_password,
-    users_document,
     without_passwords,
     without_user,
 )
@@ -117,7 +117,7 @@ def test_a_password_is_matched_only_against_hashes_of_its_own_kind() -> None:
 
 
 def test_user_listings_contain_no_password_hash() -> None:
-    assert users_document({"shop": SHOP_USER})["shop"] == {
+    assert describe_users({"shop": SHOP_USER})["shop"].document == {
         "admin": False, "read": ["catalog"], "write": ["carts*"], "passwords": 1,
     }  # fmt: skip
     assert without_passwords({"shop": SHOP_USER})["shop"].passwords == []

@@ -64,7 +64,7 @@ def test_a_join_plan_is_refused_if_the_host_has_gained_a_worker() -> None:
 def test_two_candidates_of_one_name_are_told_apart_by_their_ids() -> None:
     cluster = with_waiting_host("n9", 4, 5)
     cluster.wait_to_join(6, name="n9.2", host="h9")
-    refused = cluster.call(lambda reply: cluster.nodes[1].admin.plan(Join("n9"), reply))
+    refused = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(Join("n9"), reply))
     assert isinstance(refused, Failure) and "2 waiting nodes are named 'n9.2'" in refused.message
 
 
@@ -75,7 +75,7 @@ def test_lost_workers_can_be_named_by_their_host() -> None:
     cluster.check_all()
     for number in (4, 5):
         cluster.kill(number)
-    result = cluster.call(lambda reply: cluster.nodes[1].admin.force(["n9"], reply))
+    result = cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n9"], reply))
     assert not isinstance(result, Failure), result
     cluster.until_steady()
     assert member_names(cluster) == ["n1", "n2", "n3"]

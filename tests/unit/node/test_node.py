@@ -13,6 +13,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Read, ReadReply, Write
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, decode_record
+from quorate.interface.calls.reports import LocateKey
 from quorate.interface.store import Admin, ExpiryRequest, KeysPage, KeysRequest
 from quorate.server.process import NodeProcess
 from tests.support.clusters.small_cluster import SmallCluster
@@ -178,7 +179,7 @@ def test_an_outdated_coordinator_answers_with_the_value_that_a_quorum_holds() ->
 def test_a_node_that_holds_no_replica_forwards_a_request_once() -> None:
     cluster = SmallCluster(size=5)
     key = b"k"
-    where = cluster.call(lambda reply: cluster.nodes[1].admin.where(b"b", key, reply))
+    where = cluster.call(lambda reply: cluster.nodes[1].admin.call(LocateKey(key, b"b"), reply))
     assert isinstance(where, Admin)
     outsiders = [number for number in range(1, 6) if f"n{number}" not in where.document["preference_list"]]
     assert len(outsiders) == 2
@@ -264,7 +265,7 @@ def test_a_disk_failure_fences_the_node_and_later_puts_go_to_another_coordinator
     assert first.kind == "unknown"
     assert not cluster.nodes[1].reachable(1)
     assert isinstance(cluster.put(1, b"k", b"b"), PutResult)
-    status = cluster.call(cluster.nodes[2].admin.status).document
+    status = cluster.call(cluster.nodes[2].admin.inspection.status).document
     assert status["members"][0]["report"]["state"] == "fenced"
     assert "No space left" in status["members"][0]["report"]["reason"]
 

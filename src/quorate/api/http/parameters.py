@@ -161,6 +161,8 @@ TIMEOUT_MS = _integer_parameter("timeout_ms", "Time limit in milliseconds.", 1, 
 SINCE_MS = _integer_parameter(
     "since_ms", "Only figures and events from this Unix time on, in milliseconds.", 0, 1 << 53
 )
+CALL_PARAMETERS = {parameter.name: parameter for parameter in (BUCKET_IN_QUERY, SINCE_MS)}
+"""The query parameters of the operators' calls, by the names of their fields."""
 TTL = _ttl_parameter("Seconds until the value expires; 0: never. The default is the bucket's.")
 COLLECTION_TTL = _ttl_parameter(
     "Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays."

@@ -1,22 +1,23 @@
 """Declares every route of the HTTP interface. The same declarations route requests and generate the OpenAPI document.
 
-To add a route, write a handler, and add an entry to `ROUTES`. Responses that any route can give are in
-`COMMON_ANSWERS`.
+To add a route, write a handler, and add an entry to `ROUTES`. An operator's call declares its own (`interface.calls`).
+Responses that any route can give are in `COMMON_ANSWERS`.
 """
 
 from __future__ import annotations
 
 from functools import cache, partial
+from typing import Any
 
 from aiohttp import web
 
+from quorate.api.admin.dispatch import CALLS
 from quorate.api.http import openapi
 from quorate.api.http import parameters as p
 from quorate.api.http.call import Call, Handler, json_response
 from quorate.api.http.documents import SiblingsDocument
 from quorate.api.http.handlers import (
     buckets,
-    cluster,
     commands,
     dashboard,
     elements,
@@ -30,14 +31,15 @@ from quorate.api.http.handlers import (
     values,
 )
 from quorate.api.http.handlers import operator_actions as actions
+from quorate.api.http.handlers.admin import serve_route
 from quorate.api.http.problems import ProblemDocument
 from quorate.api.http.routing import Answer, Body, Route
 from quorate.data.rights import Need
+from quorate.interface.calls.call import AdminCall, HttpRoute
+from quorate.interface.calls.maintenance import RepairDocument
 from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.local_control import LocalNodes
 from quorate.interface.reports import documents as reports
-from quorate.interface.reports.activity import HistoryDocument, TopDocument
-from quorate.interface.reports.usage import UsageDocument
 
 _VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
 
@@ -151,6 +153,17 @@ def _get_route(
     )
 
 
+def _call_route(kind: type[AdminCall[Any]], route: HttpRoute) -> Route:
+    """The route that an operator's call declares."""
+    method, path, name = route
+    answers = (Answer(200, kind.summary(), kind.reply_type()), *([] if method == "GET" else [_REFUSED]))
+    in_query = [p.CALL_PARAMETERS[field] for field in kind.__struct_fields__ if f"{{{field}}}" not in path]
+    group = "buckets" if path.startswith("/v1/buckets") else "cluster"
+    return _data_route(
+        group, method, path, name, kind.summary(), partial(serve_route, kind), kind.need, answers, *in_query
+    )
+
+
 def _action_route(
     kind: str,
     summary: str,
@@ -238,22 +251,14 @@ ROUTES: tuple[Route, ...] = (
                buckets.get_range, Need.READ, buckets.RangeDocument, p.TAGGED_PREFIX, p.FROM, p.TO, p.REVERSE,
                p.WITH_VALUES, p.LOCAL, *_PAGE_OPTIONS),
     # Indexes and change feeds.
-    _on_buckets("GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
-                indexes.list_indexes, Need.READ, (_INDEXES_ANSWER,)),
     _on_buckets("GET", "/v1/indexes", "listIndexedBuckets", "The buckets with indexes or a change feed.",
                 indexes.list_indexed_buckets, Need.NOTHING,
                 (Answer(200, "Their names.", indexes.IndexedBucketsDocument),)),
     _on_buckets("PUT", _INDEX_PATH, "putIndex", "Create an index.", indexes.put_index, Need.ACTION,
                 (_INDEXES_ANSWER, _REFUSED), body=Body("The field to index.", indexes.IndexRequest)),
-    _on_buckets("DELETE", _INDEX_PATH, "deleteIndex", "Drop an index.", indexes.delete_index, Need.ACTION,
-                (_INDEXES_ANSWER, _REFUSED)),
     _on_buckets("GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
                 Need.READ, (Answer(200, "A page of keys.", indexes.QueryDocument),),
                 *indexes.QUERY_PARAMETERS, p.AS_TEXT, p.REVERSE, p.WITH_VALUES, p.PARTIAL, p.LOCAL, *_PAGE_OPTIONS),
-    _on_buckets("PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.enable_feed, Need.ACTION,
-                (_INDEXES_ANSWER, _REFUSED)),
-    _on_buckets("DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.disable_feed, Need.ACTION,
-                (_INDEXES_ANSWER, _REFUSED)),
     _on_buckets("GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
                 Need.READ,
                 (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
@@ -277,39 +282,16 @@ ROUTES: tuple[Route, ...] = (
           (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _BODY_NOT_JSON,
            _UNAVAILABLE, _OUTCOME_UNKNOWN), _RETRY_HEADERS, Body("The commands.", commands.CommandsRequest), "values"),
     # The cluster.
-    _get_route("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, Need.ADMIN,
-               reports.ClusterDocument),
-    _get_route("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, Need.NOTHING,
-               reports.RingDocument),
-    _get_route("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
-               cluster.get_staleness, Need.ADMIN, reports.StalenessDocument, p.BUCKET_IN_QUERY),
-    _get_route("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, Need.ADMIN,
-               reports.MembersDocument),
-    _get_route("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers, Need.ADMIN,
-               reports.TransfersDocument),
-    _get_route("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, Need.ADMIN,
-               reports.HintsDocument),
-    _get_route("/v1/cluster/tasks", "getTasks", "Each node's background tasks.", cluster.get_tasks, Need.ADMIN,
-               reports.TasksDocument),
-    _get_route("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, Need.ADMIN,
-               reports.RepairDocument),
-    _get_route("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, Need.ADMIN,
-               TopDocument),
-    _get_route("/v1/cluster/usage", "getUsage", "The usage of buckets and users.", cluster.get_usage, Need.ADMIN,
-               UsageDocument),
+    *(_call_route(kind, kind.route) for kind in CALLS if kind.route),
     _get_route("/v1/users", "listUsers", "Users and their rights.", users.list_users, Need.ADMIN, users.UsersDocument),
     _get_route("/v1/whoami", "whoami", "The caller's user.", users.get_caller, Need.NOTHING, users.CallerDocument),
-    _get_route("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
-               Need.ADMIN, HistoryDocument, p.SINCE_MS),
-    _get_route("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
-               Need.READ, reports.WhereDocument),
     _action_route("join", "Join a candidate.", actions.join_node, actions.JoinRequest),
     _action_route("leave", "Remove a member.", actions.remove_node, actions.LeaveRequest),
     _action_route("replace", "Replace a member.", actions.replace_node, actions.ReplaceRequest),
     _action_route("weight", "Change a member's share.", actions.weight, actions.WeightRequest),
     _action_route("relocate", "Change a member's host or zone.", actions.relocate_node, actions.RelocateRequest),
     _action_route("repair", "Compare all replicas of this node now.", actions.start_repair, actions.RepairRequest,
-                  actions.IntentDocument, reports.RepairDocument),
+                  actions.IntentDocument, RepairDocument),
     _action_route("abort", "Abort the change in progress.", actions.abort_change, actions.AbortRequest,
                   actions.IntentDocument),
     _action_route("force", "Continue without a lost majority.", actions.force_removal, actions.ForceRequest,

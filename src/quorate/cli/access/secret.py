@@ -7,8 +7,8 @@ member's data directory.
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -18,6 +18,7 @@ from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, s
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import show_document, show_line, show_message
+from quorate.interface.calls.access import BeginRotation, FinishRotation, Rotation, ShowRotation
 
 REMOVED_NODE_TEXT = "a removed node that may still have writes to hand over"
 _RECONNECT_ADVICE = (
@@ -51,7 +52,7 @@ def show_command(data: Path, as_json: bool) -> None:
     cluster = max(filter(None, map(read_cluster_file, found)), key=lambda one: one.ring.version, default=None)
     if cluster is None:
         raise StartupError(f"{data} is not a node's data directory. Pass a member's directory in --data")
-    show_document({"secret": cluster.secret}, as_json, lambda document: click.echo(document["secret"]))
+    show_document({"secret": cluster.secret}, as_json, lambda _: show_message(cluster.secret))
 
 
 @secret_command.command("rotate", epilog="\b\nExample:\n  quorate secret rotate")
@@ -87,7 +88,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
         check_can_confirm(yes, as_json)
     with ClusterLink(*cluster) as link:
         link.learn_members()
-        document = link.ask_any_member("KV.SECRET", "BEGIN", write=True)
+        document = link.ask_any_member(BeginRotation())
         document = _wait_for_acceptance(link, document, 0 if now else timeout_s)
         needed = nodes_needing_old_secret(document)
         if needed and not now:
@@ -96,18 +97,17 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
         if needed and not yes and not click.confirm(f"Cut off {', '.join(needed)}?", err=True):
             click.echo("both secrets stay valid", err=True)
             return ERROR
-        if document["rotating"]:
-            document = link.ask_any_member("KV.SECRET", "FINISH", *(["NOW"] if now else []), write=True)
-            document["cut_off"] = needed
-    show_document(document, as_json, _print_rotation)
+        if document.rotating:
+            document = link.ask_any_member(FinishRotation(now))
+    show_document(document, as_json, lambda shown: _print_rotation(shown, needed), cut_off=needed)
     return OK
 
 
-def _wait_for_acceptance(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
+def _wait_for_acceptance(link: ClusterLink, document: Rotation, timeout_s: float) -> Rotation:
     """Wait until all members accept the new secret, for at most `timeout_s`."""
     ends_at = time.monotonic() + max(timeout_s, 2 * POLL_INTERVAL_S)
     said: list[str] = []
-    while document["rotating"] and (needed := nodes_needing_old_secret(document)):
+    while document.rotating and (needed := nodes_needing_old_secret(document)):
         if time.monotonic() > ends_at:
             break
         if needed != said and timeout_s:
@@ -118,17 +118,17 @@ def _wait_for_acceptance(link: ClusterLink, document: dict[str, Any], timeout_s:
             )
             said = needed
         sleep_poll_interval()
-        document = link.ask_any_member("KV.SECRET", "STATUS")
+        document = link.ask_any_member(ShowRotation())
     return document
 
 
-def nodes_needing_old_secret(document: dict[str, Any]) -> list[str]:
+def nodes_needing_old_secret(document: Rotation) -> list[str]:
     """Return the nodes that could not reconnect if the old secret were dropped now."""
-    return [*document.get("missing", []), *([REMOVED_NODE_TEXT] if document.get("owes") else [])]
+    return [*document.missing, *([REMOVED_NODE_TEXT] if document.owes else [])]
 
 
-def _print_rotation(document: dict[str, Any]) -> None:
-    if document["rotating"]:
+def _print_rotation(document: Rotation, cut_off: Sequence[str] = ()) -> None:
+    if document.rotating:
         show_line(
             "Both secrets are valid, because the old one is still needed by "
             f"{', '.join(nodes_needing_old_secret(document))}. "
@@ -138,5 +138,5 @@ def _print_rotation(document: dict[str, Any]) -> None:
         show_line(
             "The cluster accepts only its new secret. `quorate secret show --data DIR` prints it on a member's host."
         )
-        for name in document.get("cut_off", []):
+        for name in cut_off:
             show_line(f"Cut off: {name}.{'' if name == REMOVED_NODE_TEXT else _RECONNECT_ADVICE}")

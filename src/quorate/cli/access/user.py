@@ -10,10 +10,9 @@ import os
 import secrets
 import sys
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
-import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
@@ -21,14 +20,8 @@ from quorate.base.saved_text import decode_saved_text
 from quorate.cli.common.options import LocalPath, stack_decorators
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document, show_message
-from quorate.metadata.users import (
-    SALT_BYTES,
-    PasswordHash,
-    UserChange,
-    check_password,
-    hash_generated_password,
-    hash_with_scrypt,
-)
+from quorate.interface.calls.access import DeleteUser, ListUsers, SetUser, ShowAccessKey, UserRights
+from quorate.metadata.users import SALT_BYTES, UserChange, check_password, hash_generated_password, hash_with_scrypt
 from quorate.server.directory.json_files import reason
 
 GENERATED_PASSWORD_BYTES: Final = 32
@@ -56,7 +49,7 @@ def user_command() -> None:
 @node_options
 def list_command(cluster: Cluster, as_json: bool) -> None:
     """List users and their rights."""
-    show_document(cluster.document("KV.USERS"), as_json, _print_users)
+    show_document(cluster.call(ListUsers()), as_json, _print_users)
 
 
 @user_command.command(
@@ -103,13 +96,13 @@ def set_command(
     """
     change = UserChange(_parse_bucket_option(read), _parse_bucket_option(write), admin, flush=flush, monitor=monitor)
     with cluster.link() as link:
-        if before := link.document("KV.USERS").get(name):
+        if before := link.call(ListUsers()).get(name):
             if ask or password_file:
                 raise CallerError(
                     f"user '{name}' already exists. To change the password, run `quorate user password {name}`"
                 )
-            set_user(link, name, change)
-            if not (monitor or before.get("monitor")) and link.document("KV.USERS").get(name, {}).get("monitor"):
+            after = link.call(SetUser(name, change))
+            if not (monitor or before.monitor) and after[name].monitor:
                 show_message(
                     f"warning: {name} can see all buckets and users in /metrics. Delete the user, or finish any "
                     "upgrade with `quorate level raise`, and set --no-monitor",
@@ -148,9 +141,9 @@ def password_command(
     """
     with cluster.link() as link:
         if drop_old:
-            set_user(link, name, UserChange(drop_old=True))
+            link.call(SetUser(name, UserChange(drop_old=True)))
             return
-        if name not in link.document("KV.USERS"):
+        if name not in link.call(ListUsers()):
             raise CallerError(f"there is no user '{name}'. `quorate user list` lists the users")
         _set_password(link, name, UserChange(), _read_new_password(name, password_file, ask), as_json)
     show_message(
@@ -169,8 +162,9 @@ def access_key_command(name: str, cluster: Cluster, as_json: bool) -> None:
     Each password has its own key, which is valid as long as the password. This shows the key of the newest one.
     `quorate secret rotate` replaces all keys.
     """
-    lines = "AWS_ACCESS_KEY_ID={access_key_id}\nAWS_SECRET_ACCESS_KEY={secret_access_key}"
-    show_document(cluster.document("KV.USER", "ACCESSKEY", name), as_json, lambda key: click.echo(lines.format(**key)))
+    key = cluster.call(ShowAccessKey(name))
+    lines = f"AWS_ACCESS_KEY_ID={key.access_key_id}\nAWS_SECRET_ACCESS_KEY={key.secret_access_key}"
+    show_document(key, as_json, lambda _: show_message(lines))
 
 
 @user_command.command("delete", epilog="\b\nExample:\n  quorate user delete shop")
@@ -178,7 +172,7 @@ def access_key_command(name: str, cluster: Cluster, as_json: bool) -> None:
 @node_options
 def delete_command(name: str, cluster: Cluster, as_json: bool) -> None:
     """Delete the user NAME, and close its connections."""
-    cluster.document("KV.USER", "DELETE", name, write=True)
+    cluster.call(DeleteUser(name))
 
 
 def _parse_bucket_option(given: tuple[str, ...]) -> list[str] | None:
@@ -210,31 +204,28 @@ def _read_new_password(name: str, file: Path | None, ask: bool) -> str:
     return chosen
 
 
-def set_user(link: Link, name: str, change: UserChange, new: PasswordHash | None = None) -> None:
-    password = [] if new is None else [f"{new.kind}:{new.salt.hex()}:{new.digest.hex()}"]
-    link.document("KV.USER", "SET", name, msgspec.json.encode(change), *password, write=True)
-
-
 def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_json: bool) -> None:
     password = chosen or secrets.token_urlsafe(GENERATED_PASSWORD_BYTES)
     hashed = (hash_with_scrypt if chosen else hash_generated_password)(
         password.encode(), secrets.token_bytes(SALT_BYTES)
     )
-    set_user(link, name, change, hashed)
+    link.call(SetUser(name, change, hashed))
     if not chosen:
         show_message(f"Password of {name}, which is not shown again:", err=True)
-        show_document({"user": name, "password": password}, as_json, lambda document: click.echo(document["password"]))
+        show_document({"user": name, "password": password}, as_json, lambda _: click.echo(password))
 
 
-def _print_users(document: dict[str, Any]) -> None:
+def _print_users(document: dict[str, UserRights]) -> None:
     if not document:
         click.echo("there is no user but 'default', which has every right")
     for name, user in document.items():
-        rights = ["admin"] if user["admin"] else []
-        rights += [f"{right} {' '.join(user[right])}" for right in ("read", "write") if user[right]]
-        if user.get("monitor"):
+        rights = ["admin"] if user.admin else []
+        rights += [
+            f"{right} {' '.join(names)}" for right, names in (("read", user.read), ("write", user.write)) if names
+        ]
+        if user.monitor:
             rights.append("monitor")
-        if user.get("flush") is False:
+        if not user.flush:
             rights.append("no flushes")
-        changing = "  (an old password is still valid)" if user["passwords"] > 1 else ""
+        changing = "  (an old password is still valid)" if user.passwords > 1 else ""
         click.echo(printable(f"{name}  {', '.join(rights) or 'no rights'}{changing}"))

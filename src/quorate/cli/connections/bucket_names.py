@@ -9,10 +9,11 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable
 from quorate.cli.connections.link import Link
 from quorate.cli.output.tables import show_message
+from quorate.interface.calls.buckets import ListBuckets
 
 
 def has_properties(link: Link, bucket: bytes) -> bool:
-    return bucket.decode(errors="replace") in link.document("KV.BUCKETS")
+    return bucket.decode(errors="replace") in link.call(ListBuckets())
 
 
 def may_hold_keys(link: Link, bucket: bytes) -> bool:

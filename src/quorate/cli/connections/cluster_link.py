@@ -11,16 +11,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import TypeVar
 
 from quorate.base.errors import QuorateError, Unavailable
 from quorate.cli.connections.link import Link, PasswordRefused
+from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.members import ListMembers
+from quorate.interface.reports.documents import ClusterDocument, MembersDocument, TransfersDocument
 from quorate.metadata.plans.removal_advice import MAY_BE_CUT_OFF
 
 RECONNECT_TIMEOUT_S = 60.0
 """How long a command keeps polling the progress of a change while no node responds."""
 POLL_INTERVAL_S = 0.5
 ANSWER_TIMEOUT_S = 20.0
+_Versioned = TypeVar("_Versioned", bound=ClusterDocument | MembersDocument | TransfersDocument)
 
 
 class ClusterLink(Link):
@@ -31,15 +35,15 @@ class ClusterLink(Link):
         self._addresses_to_try = [node]
         """The addresses in the order in which they are tried, beginning with the current one."""
 
-    def ask_any_member(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """Return the JSON reply of the first known member that answers. Raises `Unavailable` if none does.
+    def ask_any_member(self, call: AdminCall[R]) -> R:
+        """Return the reply of the first known member that answers. Raises `Unavailable` if none does.
 
-        A `write` is sent to the next member only if the previous member certainly did not execute it.
+        A change is sent to the next member only if the previous member certainly did not execute it.
         """
         problem: QuorateError | None = None
         for _ in range(len(self._addresses_to_try)):
             try:
-                return self.document(*arguments, write=write)
+                return self.call(call)
             except Unavailable as error:
                 if MAY_BE_CUT_OFF in str(error):
                     raise  # Near members would say the same, and each far one would take a timeout.
@@ -53,20 +57,20 @@ class ClusterLink(Link):
         assert problem is not None, "there is always one address"
         raise problem
 
-    def learn_members(self) -> dict[str, Any]:
+    def learn_members(self) -> MembersDocument:
         """Fetch and return the member list, and use these members as alternatives to the current node from now on.
 
         The current node is tried again after each other member, because behind port forwarding it is the only
         reachable one.
         """
-        document: dict[str, Any] = self.ask_any_member("KV.MEMBERS")
+        document = self.ask_any_member(ListMembers())
         here = self._addresses_to_try[0]
-        others = dict.fromkeys(one["client_address"] for one in document["members"] if one["client_address"] != here)
+        others = dict.fromkeys(one.client_address for one in document.members if one.client_address != here)
         self._addresses_to_try = [address for other in others for address in (here, other)] or [here]
         return document
 
-    def until(self, done: Callable[[dict[str, Any]], bool], command: str, version: int) -> dict[str, Any]:
-        """Repeat `command` until `done` accepts a reply, and return that reply.
+    def until(self, done: Callable[[_Versioned], bool], call: AdminCall[_Versioned], version: int) -> _Versioned:
+        """Repeat `call` until `done` accepts a reply, and return that reply.
 
         Replies of a ring older than `version`, or than the newest ring seen, are ignored. Raises `Unavailable` if no
         node responds for `RECONNECT_TIMEOUT_S`.
@@ -74,16 +78,16 @@ class ClusterLink(Link):
         heard_at = time.monotonic()
         while True:
             try:
-                document: dict[str, Any] = self.ask_any_member(command)
+                document = self.ask_any_member(call)
             except Unavailable:
                 if time.monotonic() - heard_at > RECONNECT_TIMEOUT_S:
                     raise
             else:
                 heard_at = time.monotonic()
-                if document["ring_version"] < version:
+                if document.ring_version < version:
                     self._try_next_node()
                 else:
-                    version = document["ring_version"]
+                    version = document.ring_version
                     if done(document):
                         return document
             sleep_poll_interval()

@@ -12,9 +12,9 @@ import json
 import socket
 import sys
 import time
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import wraps
-from typing import Any, NamedTuple, Self, cast
+from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 import click
 
@@ -29,6 +29,7 @@ from quorate.base.errors import (
     Unavailable,
 )
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import F, json_option, stack_decorators
@@ -37,6 +38,7 @@ from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import HTTP_PORT_ERROR, AttemptFailure, FailureKind, encode, failure_of_error
+from quorate.interface.calls.call import AdminCall, R
 from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import reason
 
@@ -55,6 +57,14 @@ _ERRORS_BY_FAILURE_KIND: dict[FailureKind, type[QuorateError]] = {
     FailureKind.UNKNOWN: OutcomeUnknown,
     FailureKind.MALFORMED: PeerError,
 }
+
+
+class _JobStatus(Protocol):
+    @property
+    def is_running(self) -> bool: ...
+
+
+_Status = TypeVar("_Status", bound=_JobStatus)
 
 
 class PasswordRefused(CallerError):
@@ -175,8 +185,12 @@ class Link:
             self._ask(connection, ("KV.CLUSTER",))
         return connection
 
+    def call(self, call: AdminCall[R]) -> R:
+        """Make an operator's call, and return its reply. Raises the same errors as `command`."""
+        return call.read_reply(self.command(*call.words(), write=call.is_sent_once))
+
     def document(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """Send one command, and decode its JSON reply. Raises the same errors as `command`."""
+        """Send any command, and decode its JSON reply without a type. This is for tests: commands use `call`."""
         return json.loads(self.command(*arguments, write=write))
 
     def pages(self, command: Sequence[bytes | str | int], limit: int | None = None) -> Iterator[tuple[list[Any], bool]]:
@@ -208,6 +222,10 @@ class Link:
         self.close()
 
 
+class RelayedMember(Member, frozen=True):
+    """A member that must be reached through --node."""
+
+
 class Cluster(NamedTuple):
     """How a command reaches its cluster: the addresses of --node, and the credentials."""
 
@@ -218,16 +236,16 @@ class Cluster(NamedTuple):
         """Connect to the cluster."""
         return Link(self.node, self.password, reply_timeout_s, patience_ms)
 
-    def document(self, *arguments: bytes | str | int, write: bool = False) -> Any:
-        """Send one command on a connection of its own, and decode its JSON reply."""
+    def call(self, call: AdminCall[R]) -> R:
+        """Make one call on a connection of its own."""
         with self.link() as link:
-            return link.document(*arguments, write=write)
+            return link.call(call)
 
-    def at(self, member: dict[str, Any]) -> MemberRoute:
+    def at(self, member: Member) -> MemberRoute:
         """Return the route to `member`: direct, or relayed through --node, as `routed_members` has chosen."""
-        if member.get("relayed"):
-            return MemberRoute(self, ("KV.RELAY", member["name"]))
-        return MemberRoute(self._replace(node=member["client_address"]))
+        if isinstance(member, RelayedMember):
+            return MemberRoute(self, ("KV.RELAY", member.name))
+        return MemberRoute(self._replace(node=member.client_address))
 
 
 class MemberRoute(NamedTuple):
@@ -240,21 +258,17 @@ class MemberRoute(NamedTuple):
         """Connect to the member, directly or through the relaying node."""
         return Link(*self.entry, reply_timeout_s, prefix=self.prefix)
 
-    def document(self, *arguments: bytes | str | int) -> Any:
-        """Send one command to the member, and decode its JSON reply."""
+    def call(self, call: AdminCall[R]) -> R:
         with self.link() as link:
-            return link.document(*arguments)
+            return link.call(call)
 
-    def job(self, start: Sequence[bytes | str], running: Container[str]) -> Iterator[dict[str, Any]]:
-        """Start a job with the command `start`, and yield its status until its state is no longer in `running`.
-
-        The loop needs no sleep, because the node delays its replies.
-        """
+    def job(self, start: AdminCall[_Status], show: AdminCall[_Status]) -> Iterator[_Status]:
+        """Start a job, and yield its status until it has ended. The node delays its replies, so this needs no sleep."""
         with self.link() as link:
-            found = link.document(*start)
-            while found["state"] in running:
+            found = link.call(start)
+            while found.is_running:
                 yield found
-                found = link.document(start[0], "STATUS")
+                found = link.call(show)
             yield found
 
 

@@ -10,31 +10,36 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import astuple
+
 from quorate.base.errors import QuorateError
-from quorate.cli.connections.link import Cluster, MemberRoute
+from quorate.base.members import Member
+from quorate.cli.connections.link import Cluster, MemberRoute, RelayedMember
+from quorate.interface.calls.maintenance import ShowCompaction
+from quorate.interface.calls.reports import ShowRing
 
 _CONCURRENT_PROBES_MAX: Final = 64
 _PROBE_TIMEOUT_S: Final = 2.0
 
 
-def routed_members(cluster: Cluster) -> list[dict[str, Any]]:
-    """Return all members, each with a field `relayed` that is true if it must be reached through --node."""
-    ring = cluster.document("KV.RING")
+def routed_members(cluster: Cluster) -> list[Member]:
+    """Return all members. Those that must be reached through --node are a `RelayedMember`."""
+    ring = cluster.call(ShowRing())
     with ThreadPoolExecutor(_CONCURRENT_PROBES_MAX) as pool:
-        relayed = pool.map(partial(_needs_relay, cluster, ring), ring["members"])
-        return [{**member, "relayed": needs} for member, needs in zip(ring["members"], relayed, strict=True)]
+        return list(pool.map(partial(_route, cluster, ring.cluster_id), ring.members))
 
 
-def _needs_relay(cluster: Cluster, ring: dict[str, Any], member: dict[str, Any]) -> bool:
-    if member["client_address"] == cluster.node:
-        return False
-    if (cluster_id := _probe(cluster.at(member), "KV.CLUSTER")) is not None:
-        return bool(cluster_id != ring["cluster_id"].encode())
+def _route(cluster: Cluster, cluster_id: str, member: Member) -> Member:
+    if member.client_address == cluster.node:
+        return member
+    relayed = RelayedMember(*astuple(member))
+    if (found := _probe(cluster.at(member), b"KV.CLUSTER")) is not None:
+        return member if found == cluster_id.encode() else relayed
     # Test the relay too. If it also fails, connect directly, which gives the more helpful error.
-    return _probe(cluster.at({**member, "relayed": True}), "KV.COMPACT", "STATUS") is not None
+    return member if _probe(cluster.at(relayed), *ShowCompaction().words()) is None else relayed
 
 
-def _probe(node: MemberRoute, *command: str) -> Any:
+def _probe(node: MemberRoute, *command: bytes) -> Any:
     """Return the reply to `command`, or None if it fails."""
     try:
         with node.link(_PROBE_TIMEOUT_S) as link:

@@ -15,6 +15,7 @@ from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.undos import fetch_undos, undo_text
 from quorate.cli.output.tables import size_text
 from quorate.dynamo.ring.buckets import USE_DEFAULT
+from quorate.interface.calls.buckets import ListBuckets, ListSizes, ShowDefaults
 from quorate.metadata.redis_settings import NO_EVICTION, RedisSettings, describe_excess
 from quorate.metadata.size_limits import is_in_database
 
@@ -53,8 +54,8 @@ def losses_by_maxmemory(link: Link, maxmemory: int, policy: str) -> Iterator[str
 
 
 def _undos_lost_to_eviction(link: Link) -> Iterator[str]:
-    undos = [one for one in fetch_undos(link) if any(is_in_database(name.encode()) for name in one["buckets"])]
-    if undos and link.document("KV.DEFAULTS").get("undo"):
+    undos = [one for one in fetch_undos(link) if any(is_in_database(name.encode()) for name in one.buckets)]
+    if undos and link.call(ShowDefaults()).undo:
         yield (
             "buckets that evict get undo=0, unless they set their own. That prunes the keys that they keep, as from "
             f"the {undo_text(undos[0])}"
@@ -77,11 +78,11 @@ def warn_about_limits(cluster: Cluster, buckets: Collection[bytes] = (), size_by
 
 
 def _fetch_rooms(link: Link, buckets: Collection[bytes]) -> Iterator[_Room]:
-    for name, properties in link.document("KV.BUCKETS").items():
-        if "max_size" in properties and (not buckets or name.encode() in buckets):
-            used = sum([one["bytes"] for one in link.document("KV.SIZES", "BUCKET", name)["buckets"]])
-            evicts = properties["when_full"] == "evict"
-            yield _Room(f"the max_size of bucket {name}", properties["max_size"] - used, evicts)
+    for name, properties in link.call(ListBuckets()).items():
+        if properties.max_size and (not buckets or name.encode() in buckets):
+            used = sum([one.bytes for one in link.call(ListSizes(name.encode())).buckets])
+            evicts = properties.when_full == "evict"
+            yield _Room(f"the max_size of bucket {name}", properties.max_size - used, evicts)
     info = dict(line.split(":", 1) for line in link.command("INFO", "memory").decode().splitlines() if ":" in line)
     if (limit := int(info.get("maxmemory", 0))) and (not buckets or any(map(is_in_database, buckets))):
         yield _Room("maxmemory", limit - int(info["used_memory"]), info["maxmemory_policy"] != NO_EVICTION)

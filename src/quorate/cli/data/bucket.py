@@ -9,10 +9,11 @@ from __future__ import annotations
 import re
 import textwrap
 import time
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Container, Mapping
 
 import click
+from msgspec import UNSET, Struct
+from msgspec.structs import asdict, replace
 
 from quorate.base.byte_sizes import format_size
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
@@ -23,14 +24,36 @@ from quorate.cli.common.options import bucket_bytes, duration_in_seconds, yes_op
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.connections.size_limits import check_max_size
-from quorate.cli.connections.undos import ask_about_undo, print_undos
+from quorate.cli.connections.undos import print_undos
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
 from quorate.cli.data.bucket_losses import losses_of
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
-from quorate.cli.output.tables import names_text, printable_document, show_document, show_line, show_message, size_text
-from quorate.dynamo.ring.buckets import ALL_REGIONS, DEFAULTS, DROP_SIBLINGS, PROPERTIES, W_EACH_REGION
+from quorate.cli.output.tables import names_text, show_document, show_line, show_message, size_text
+from quorate.dynamo.ring.buckets import (
+    ALL_REGIONS,
+    DEFAULTS,
+    DROP_SIBLINGS,
+    PROPERTIES,
+    W_EACH_REGION,
+    BucketProperties,
+    BucketSettings,
+)
+from quorate.interface.calls.buckets import (
+    ListBuckets,
+    ListSizes,
+    ListUndos,
+    SetBucket,
+    SetDefaults,
+    ShowBucket,
+    ShowDefaults,
+)
+from quorate.interface.calls.members import ShowTransfers
+from quorate.interface.calls.reports import ShowStatus
+from quorate.interface.reports.buckets import ShownProperties
+from quorate.interface.reports.documents import ClusterDocument
+from quorate.interface.reports.reply import document_of
 
 PLANS_MAX = 20
 """A command gives up after waiting for this many changes that other operators have started."""
@@ -83,45 +106,47 @@ def list_command(only_undos: bool, cluster: Cluster, as_json: bool) -> None:
     The flushes and deletions that can be undone follow. For JSON, use --undo.
     """
     with cluster.link() as link:
-        kept = ask_about_undo(link) or {"undo": [], "loads": []}
-        undos = kept["undo"]
+        kept = link.call(ListUndos())
+        undos = kept.undo
         if only_undos:
             if not undos and not as_json:
                 click.echo("no flush or deletion can be undone")
             show_document(undos, as_json, lambda shown: print_undos(shown, len(shown)))
             return
-        configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
-        sizes = _fetch_bucket_sizes(link)
-    defaults.pop("becomes", None)
-    document = {
-        name: {**configured.get(name, defaults), "keys": 0, "bytes": 0, "dead_bytes": 0, **sizes.get(name, {})}
-        for name in sorted({*configured, *sizes})
-    }
-    show_document(document, as_json, lambda shown: _print_buckets(shown, printable_document(configured)))
+        configured, defaults = link.call(ListBuckets()), replace(link.call(ShowDefaults()), becomes=UNSET)
+        sizes = dict.fromkeys(configured, _Size()) | _fetch_bucket_sizes(link)
+    listed = sorted(sizes.items())
+    document = {name: configured.get(name, defaults).document | asdict(size) for name, size in listed}
+    show_document(document, as_json, lambda _: _print_buckets(listed, configured))
     if not as_json:
         print_undos(undos)
-        if kept["loads"]:
-            names = "all buckets" if "*" in kept["loads"] else names_text(kept["loads"])
+        if kept.loads:
+            names = "all buckets" if "*" in kept.loads else names_text(kept.loads)
             show_line(f"can be undone until `quorate bucket prune`: the last load or restore of {names}")
 
 
-def _fetch_bucket_sizes(link: Link) -> dict[str, dict[str, int]]:
-    sizes: dict[str, dict[str, int]] = {}
-    more: list[str] = []
+class _Size(Struct, frozen=True):
+    keys: int = 0
+    bytes: int = 0
+    dead_bytes: int = 0
+
+
+def _fetch_bucket_sizes(link: Link) -> dict[str, _Size]:
+    sizes: dict[str, _Size] = {}
+    call = ListSizes()
     while True:
         try:
-            page = link.document("KV.SIZES", *more)
+            page = link.call(call)
         except (CallerError, Unavailable) as error:
             show_message(f"buckets and sizes may be missing: {error}", err=True)
             return sizes
-        sizes.update({one.pop("bucket"): one for one in page["buckets"]})
-        for name, dead_bytes in page.get("dead_bytes", {}).items():
-            sizes.setdefault(name, {})["dead_bytes"] = dead_bytes
-        if page["cursor"] is None:
-            if not page["complete"]:
+        sizes |= {one.bucket: _Size(one.keys, one.bytes) for one in page.buckets}
+        sizes |= {name: replace(sizes.get(name, _Size()), dead_bytes=dead) for name, dead in page.dead_bytes.items()}
+        if page.cursor is None:
+            if not page.complete:
                 click.echo("some partitions were not counted, so buckets and keys may be missing", err=True)
             return sizes
-        more = ["CURSOR", page["cursor"]]
+        call = ListSizes(cursor=page.cursor.encode())
 
 
 @bucket_command.command("show", epilog="\b\nExamples:\n  quorate bucket show carts\n  quorate bucket show --defaults")
@@ -130,15 +155,15 @@ def _fetch_bucket_sizes(link: Link) -> dict[str, dict[str, int]]:
 @node_options
 def show_command(bucket: str | None, defaults: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the properties of BUCKET."""
-    request = _properties_request(bucket, defaults)
+    name = _chosen_bucket(bucket, defaults)
     with cluster.link() as link:
-        show_document(link.document(*request), as_json, lambda shown: _print_properties(_with_grace(link, shown)))
+        show_document(link.call(show_call(name)), as_json, lambda shown: _print_properties(_with_grace(link, shown)))
 
 
-def _with_grace(link: Link, document: dict[str, Any]) -> dict[str, Any]:
-    """Add the cluster's `grace` if the bucket sets none. Nodes before 0.13.0 do not report it."""
-    found = None if "grace" in document else re.search(rb"quorate_default_grace:(\d+)", link.command("INFO", "server"))
-    return document | {"grace": int(found[1])} if found else document
+def _with_grace(link: Link, document: ShownProperties) -> ShownProperties:
+    """Add the cluster's `grace` if the bucket sets none."""
+    found = None if document.grace else re.search(rb"quorate_default_grace:(\d+)", link.command("INFO", "server"))
+    return replace(document, grace=int(found[1])) if found else document
 
 
 def _describe_properties() -> str:
@@ -188,33 +213,39 @@ def set_command(
     if bucket is not None and "max_size" in changes:
         check_max_size(bucket_bytes(bucket), changes["max_size"])
     with ClusterLink(*cluster) as link:
-        asked = _properties_request(bucket, defaults)
-        losses = losses_of(link, DEFAULTS if bucket is None else bucket_bytes(bucket), changes)
+        name = _chosen_bucket(bucket, defaults)
+        losses = losses_of(link, name, changes)
         warn_and_confirm(losses, yes, as_json)
-        options = [f"{DROP_SIBLINGS}=true"] if drop_siblings else []
-        document = send_bucket_change(link, [*asked, *properties, *options], patient=not no_wait)
-        wanted = document.get("becomes")
-        if wanted is not None and not no_wait:
-            ended = watch_plan(link, link.ask_any_member("KV.TRANSFERS"))
-            if ended.get("abort_reason"):
-                raise CallerError(ended["abort_reason"])
-            before, document = document, link.ask_any_member(*asked)
-            if before["conflicts"] != "none" and document["conflicts"] == "none":
-                _wait_for_every_member(link, ended["ring_version"])
+        options = {DROP_SIBLINGS: "true"} if drop_siblings else {}
+        document = send_bucket_change(link, name, changes | options, patient=not no_wait)
+        wanted = document.becomes
+        if wanted and not no_wait:
+            ended = watch_plan(link, link.ask_any_member(ShowTransfers()))
+            if ended.abort_reason:
+                raise CallerError(ended.abort_reason)
+            before, document = document, link.ask_any_member(show_call(name))
+            if before.conflicts != "none" and document.conflicts == "none":
+                _wait_for_every_member(link, ended.ring_version)
     omitted = {
-        name: value for name, value in _OMITTED_PROPERTY_DEFAULTS.items() if name in changes and name not in document
+        name: value
+        for name, value in _OMITTED_PROPERTY_DEFAULTS.items()
+        if name in changes and not getattr(document, name)
     }
-    show_document(document, as_json, lambda shown: _print_properties(shown | omitted))
-    if wanted is not None and not no_wait and not wanted.items() <= (_OMITTED_PROPERTY_DEFAULTS | document).items():
+    show_document(document, as_json, lambda shown: _print_properties(replace(shown, **omitted)))
+    if (
+        wanted
+        and not no_wait
+        and not document_of(wanted).items() <= (_OMITTED_PROPERTY_DEFAULTS | document.document).items()
+    ):
         click.echo(
             "the change was aborted by an operator, or because a member did not answer. Check `quorate status`, and "
             "try again",
             err=True,
         )
         return ERROR
-    if "becomes" not in document and (note := NOTES_BY_CONFLICTS.get(changes.get("conflicts", ""))):
+    if not document.becomes and (note := NOTES_BY_CONFLICTS.get(changes.get("conflicts", ""))):
         show_message(note, err=True)
-    if changes.get("when_full") == "evict" and not document.get("max_size"):
+    if changes.get("when_full") == "evict" and not document.max_size:
         show_message("This bucket evicts once it has a limit, such as max_size=1GB.", err=True)
     return OK
 
@@ -244,34 +275,36 @@ def _wait_for_every_member(link: ClusterLink, version: int) -> None:
     ends_at = time.monotonic() + CONFIRMATION_S
     confirmed: set[str] = set()  # In a large, busy cluster, no single poll may have every member's answer.
 
-    def lagging(status: dict[str, Any]) -> list[str]:
-        confirmed.update(one["name"] for one in status["members"] if one["report"].get("ring_version", 0) >= version)
-        return [member["name"] for member in status["members"] if member["name"] not in confirmed]
+    def lagging(status: ClusterDocument) -> list[str]:
+        confirmed.update(one.name for one in status.members if one.report.ring_version >= version)
+        return [member.name for member in status.members if member.name not in confirmed]
 
-    names = lagging(link.until(lambda status: not lagging(status) or time.monotonic() > ends_at, "KV.STATUS", version))
+    names = lagging(link.until(lambda status: not lagging(status) or time.monotonic() > ends_at, ShowStatus(), version))
     if names:
         text = f"the change is decided, but {', '.join(names)} has not confirmed it"
         raise OutcomeUnknown(f"{text}. Do not use MULTI in this bucket until `quorate status` shows no problem")
 
 
-def _properties_request(bucket: str | None, defaults: bool) -> list[bytes | str]:
-    """Return the request that reads the properties of `bucket`, or the defaults."""
+def _chosen_bucket(bucket: str | None, defaults: bool) -> bytes:
     if defaults == (bucket is not None):
         raise click.UsageError("name a bucket, or give --defaults")
-    return ["KV.DEFAULTS"] if bucket is None else ["KV.BUCKET", bucket_bytes(bucket)]
+    return DEFAULTS if bucket is None else bucket_bytes(bucket)
 
 
-def send_bucket_change(link: ClusterLink, command: list[bytes | str], patient: bool) -> dict[str, Any]:
-    """Send `command` and return its reply. If `patient`, first wait for any other change that is in progress."""
+def show_call(bucket: bytes) -> ShowBucket | ShowDefaults:
+    return ShowDefaults() if bucket == DEFAULTS else ShowBucket(bucket)
+
+
+def send_bucket_change(link: ClusterLink, bucket: bytes, changes: dict[str, str], patient: bool) -> ShownProperties:
+    """Change a bucket, or the `DEFAULTS`. If `patient`, first wait for any other change that is in progress."""
     for _ in range(PLANS_MAX):
         try:
-            document: dict[str, Any] = link.document(*command, write=True)
-            return document
+            return link.call(SetDefaults(changes) if bucket == DEFAULTS else SetBucket(bucket, changes))
         except CallerError as error:
             if code_of(error) is not ReplyCode.PLAN_IN_PROGRESS or not patient:
                 raise
-            others = link.ask_any_member("KV.TRANSFERS")
-            if others["plan"] is None:
+            others = link.ask_any_member(ShowTransfers())
+            if others.plan is None:
                 raise
             show_message(f"{plan_text(others)}; waiting for it to finish", err=True)
             watch_plan(link, others)
@@ -280,30 +313,31 @@ def send_bucket_change(link: ClusterLink, command: list[bytes | str], patient: b
     )
 
 
-def _print_buckets(document: dict[str, Any], configured: Mapping[str, Any]) -> None:
+def _print_buckets(listed: list[tuple[str, _Size]], configured: Mapping[str, BucketProperties]) -> None:
     lines = []
-    for name, found in document.items():
+    for name, found in listed:
         properties = " ".join(property_texts(configured[name])) if name in configured else "defaults"
-        sizes = f"size: {size_text(found['bytes'])}  dead: {size_text(found['dead_bytes'])}"
-        if found.get("max_size"):
-            sizes += f"  used: {found['bytes'] / found['max_size']:.0%}"
-        lines.append(f"{name}  {properties}  keys: {found['keys']}  {sizes}")
-    click.echo("\n".join(lines) or "no bucket holds keys or has properties; all have the cluster's defaults")
+        sizes = f"size: {size_text(found.bytes)}  dead: {size_text(found.dead_bytes)}"
+        if name in configured and (max_size := configured[name].max_size):
+            sizes += f"  used: {found.bytes / max_size:.0%}"
+        lines.append(f"{name}  {properties}  keys: {found.keys}  {sizes}")
+    show_message("\n".join(lines) or "no bucket holds keys or has properties; all have the cluster's defaults")
 
 
-def _print_properties(document: dict[str, Any]) -> None:
+def _print_properties(document: ShownProperties) -> None:
     click.echo("\n".join(property_texts(document)))
-    if "becomes" in document:
-        becomes = quorum_text(document["becomes"])
+    if document.becomes:
+        becomes = quorum_text(document.becomes)
         click.echo(f"becomes {becomes} once the data has moved; `quorate transfers` shows the progress", err=True)
 
 
-def property_texts(document: Mapping[str, Any]) -> list[str]:
-    """Format the properties in `document` as `bucket set` takes them: ["n=3", "w=each"]."""
-    found = {name: value for name, value in document.items() if name in PROPERTIES}
-    found |= {name: str(value).lower() for name, value in found.items() if isinstance(value, bool)}
-    if found.get("max_size"):
-        found["max_size"] = format_size(found["max_size"])
-    if document.get("every_region"):
-        found["w"] = W_EACH_REGION
-    return [f"{name}={text}" for name, text in found.items() if text is not None]
+def property_texts(properties: BucketProperties | BucketSettings, names: Container[str] = PROPERTIES) -> list[str]:
+    """Format the properties that are set, among `names`, as `bucket set` takes them: ["n=3", "w=each"]."""
+    found = {
+        name: str(value).lower() if isinstance(value, bool) else value for name, value in asdict(properties).items()
+    }
+    if properties.max_size:
+        found.update(max_size=format_size(properties.max_size))
+    if isinstance(properties, BucketProperties) and properties.every_region:
+        found.update(w=W_EACH_REGION)
+    return [f"{name}={text}" for name, text in found.items() if name in names and text not in (None, UNSET)]

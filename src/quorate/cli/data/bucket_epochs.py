@@ -10,8 +10,7 @@ import shlex
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -24,15 +23,19 @@ from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.running_jobs import watch_jobs
-from quorate.cli.connections.undos import (
-    UNDOS_SHOWN_MAX,
-    ask_about_undo,
-    fetch_kept,
-    keys_text,
-    time_text,
-    undo_text,
+from quorate.cli.connections.undos import UNDOS_SHOWN_MAX, fetch_kept, keys_text, time_text, undo_text
+from quorate.cli.output.tables import duration_text, names_text, show_document, show_json, show_line, show_message
+from quorate.interface.calls.buckets import (
+    CancelEpoch,
+    DeleteBucket,
+    PreviewRollback,
+    PruneEpoch,
+    RollBack,
+    StageEpoch,
+    SwapEpochs,
 )
-from quorate.cli.output.tables import duration_text, names_text, show_document, show_line, show_message
+from quorate.interface.reports.buckets import EpochIds
+from quorate.interface.undo import RollbackPreview
 
 _COMMIT_TIMEOUT_MS: Final = 300_000
 """How long to retry making a staged epoch live. That can take minutes if other regions are still receiving the data."""
@@ -52,26 +55,23 @@ def staged_replacement(buckets: Iterable[bytes], cluster: Cluster, force: bool =
     The epochs become live together if the block succeeds, and are dropped otherwise.
     """
 
-    def step(action: str, *arguments: Any, patience_ms: float | None = None) -> Any:
-        with cluster.link(patience_ms=patience_ms) as link:
-            return link.document("KV.SWAP", action, *arguments, *["FORCE"] * force, write=True)
-
     staged: dict[bytes, int] = {}
     try:
         for bucket in buckets:
-            staged[bucket] = step("STAGE", bucket)["staged"]
+            staged[bucket] = cluster.call(StageEpoch(bucket, force)).staged or 0
         yield staged
-        warn_of_unreached(step("COMMIT", *chain(*staged.items()), patience_ms=_COMMIT_TIMEOUT_MS))
+        with cluster.link(patience_ms=_COMMIT_TIMEOUT_MS) as link:
+            warn_of_unreached(link.call(SwapEpochs(staged, force)))
     except BaseException:
         # This spares epochs that have become live. If it fails, the next load drops the others.
         with suppress(QuorateError):
             for bucket, number in staged.items():
-                step("CANCEL", bucket, number)
+                cluster.call(CancelEpoch(bucket, number))
         raise
 
 
-def warn_of_unreached(decision: dict[str, Any]) -> None:
-    if names := ", ".join(decision.get("unreached", ())):
+def warn_of_unreached(decision: EpochIds) -> None:
+    if names := ", ".join(decision.unreached):
         show_message(
             f"warning: could not reach {names}. A node that is cut off shows the old keys until it reconnects",
             err=True,
@@ -97,12 +97,12 @@ def delete_command(bucket: str, wait: bool | None, force: bool, yes: bool, clust
     _confirm_for_bucket(
         f"Delete all keys of bucket '{bucket}'{' for good' if wait else ''}?", name, cluster, yes, as_json
     )
-    decision = cluster.document("KV.DROP", name, *["FORCE"] * force, write=True)
-    if wait and decision["previous"] is not None:
-        decision = cluster.document("KV.SWAP", "PRUNE", name, write=True)
+    decision = cluster.call(DeleteBucket(name, force))
+    if wait and decision.previous is not None:
+        decision = cluster.call(PruneEpoch(name))
     warn_of_unreached(decision)
     show_document(decision, as_json, lambda _: show_message(f"deleted all keys of {bucket}"))
-    if decision["previous"] is not None:
+    if decision.previous is not None:
         if sys.stderr.isatty():
             _explain_kept_keys(name, cluster)
         return
@@ -118,10 +118,10 @@ def delete_command(bucket: str, wait: bool | None, force: bool, yes: bool, clust
 def _explain_kept_keys(bucket: bytes, cluster: Cluster) -> None:
     with suppress(QuorateError), cluster.link() as link:
         kept = fetch_kept(link, bucket)
-        if kept and kept["undoes"] and kept["returned_keys"]:
-            which = "the keys of an earlier deletion" if kept["flushed_again"] else "the keys"
+        if kept and kept.undoes and kept.returned_keys:
+            which = "the keys of an earlier deletion" if kept.flushed_again else "the keys"
             command = f"`quorate bucket rollback {quote_operands(bucket)}`"
-            show_message(f"Until {time_text(kept['undoes']['until_ms'])}, {command} brings back {which}.", err=True)
+            show_message(f"Until {time_text(kept.undoes.until_ms)}, {command} brings back {which}.", err=True)
 
 
 @click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback --latest\n  quorate bucket rollback prices")
@@ -160,49 +160,46 @@ def rollback_command(
     if latest == (every or bucket is not None or undo_id is not None):
         raise click.UsageError("give --latest alone, or name a bucket, or give --all or --id")
     name = _chosen_bucket(bucket, every or bucket is None)
-    ids: list[bytes | int] = [b"LATEST"] if latest else [] if undo_id is None else [undo_id]
-    with cluster.link() as link:
-        preview = link.document("KV.UNDO", name, *ids) if dry_run or latest else ask_about_undo(link, name, *ids)
-    if preview is not None:
-        if undo_id is None and _is_pointless(preview):
-            lost = "".join(f": {text}" for text in preview.get("lost", ())[:1])
-            raise CallerError(
-                f"nothing was changed: no keys would return to {printable(name) or 'any bucket'}{lost}. "
-                "`quorate bucket list` shows what can be undone"
-            )
-        warn_and_confirm(_rollback_warnings(preview, bucket, latest), yes or dry_run, as_json)
-        ids = [preview["undoes"]["id"]] if preview["undoes"] else ids  # Undo exactly what was announced.
+    preview = cluster.call(PreviewRollback(name, undo_id or 0, latest))
+    if undo_id is None and _is_pointless(preview):
+        lost = "".join(f": {text}" for text in preview.lost[:1])
+        raise CallerError(
+            f"nothing was changed: no keys would return to {printable(name) or 'any bucket'}{lost}. "
+            "`quorate bucket list` shows what can be undone"
+        )
+    warn_and_confirm(_rollback_warnings(preview, bucket, latest), yes or dry_run, as_json)
     if dry_run:
         show_document(preview, as_json, lambda _: _print_rollback(preview, "would undo"))
         return
-    decision = cluster.document("KV.SWAP", "ROLLBACK", name, *ids, *["FORCE"] * force, write=True)
+    # Undo exactly what was announced.
+    decision = cluster.call(RollBack(name, preview.undoes.id if preview.undoes else undo_id or 0, force))
     warn_of_unreached(decision)
-    if preview is not None and preview["undoes"]:
-        show_document(decision | preview, as_json, lambda _: _print_rollback(preview, "rolled back"))
+    if as_json:
+        show_json(decision, **preview.document)
+    elif preview.undoes:
+        _print_rollback(preview, "rolled back")
     else:
-        show_document(
-            decision | (preview or {}), as_json, lambda _: show_message(f"rolled back {bucket or 'all buckets'}")
-        )
+        show_message(f"rolled back {bucket or 'all buckets'}")
 
 
-def _is_pointless(preview: dict[str, Any]) -> bool:
+def _is_pointless(preview: RollbackPreview) -> bool:
     """True for a mistyped name, for example: a flush, or its rollback, also covers the buckets that do not exist."""
-    if not preview["undoes"] or preview["returned_keys"] or not preview["complete"]:
+    if not preview.undoes or preview.returned_keys or not preview.complete:
         return False
-    return preview["undoes"]["command"] != "rollback" or preview.get("is_part", False) or not preview["hidden_keys"]
+    return preview.undoes.command != "rollback" or preview.is_part or not preview.hidden_keys
 
 
-def _rollback_warnings(preview: dict[str, Any], bucket: str | None, is_latest: bool) -> Iterator[str]:
-    undo = preview["undoes"]
-    if preview["flushed_again"] and not is_latest:  # --latest is refused if a later flush has removed keys.
+def _rollback_warnings(preview: RollbackPreview, bucket: str | None, is_latest: bool) -> Iterator[str]:
+    undo = preview.undoes
+    if preview.flushed_again and not is_latest:  # --latest is refused if a later flush has removed keys.
         yield f"the latest flush or deletion cannot be undone. The keys are from before {_undone_text(preview)}"
-    yield from preview.get("lost", ())[:UNDOS_SHOWN_MAX]
-    if preview["left_out"]:
-        yield f"these buckets keep no keys from that flush, and stay as they are: {names_text(preview['left_out'])}"
-    if undo and (preview["hidden_keys"] or not preview["complete"]):
-        returned = keys_text(preview["returned_keys"], preview["complete"])
-        hidden = keys_text(preview["hidden_keys"], preview["complete"])
-        kept = duration_text((undo["until_ms"] - undo["at_ms"]) / 1000)
+    yield from preview.lost[:UNDOS_SHOWN_MAX]
+    if preview.left_out:
+        yield f"these buckets keep no keys from that flush, and stay as they are: {names_text(preview.left_out)}"
+    if undo and (preview.hidden_keys or not preview.complete):
+        returned = keys_text(preview.returned_keys, preview.complete)
+        hidden = keys_text(preview.hidden_keys, preview.complete)
+        kept = duration_text((undo.until_ms - undo.at_ms) / 1000)
         again = "--id ID`, with its id from `quorate bucket list`" if bucket is None else f"{shlex.quote(bucket)}`"
         yield (
             f"undoing {_undone_text(preview)} returns {returned}, and hides all that are live now: {hidden}. "
@@ -210,15 +207,15 @@ def _rollback_warnings(preview: dict[str, Any], bucket: str | None, is_latest: b
         )
 
 
-def _undone_text(preview: dict[str, Any]) -> str:
-    return f"the {undo_text(preview['undoes'])}" if preview["undoes"] else "the last load or restore"
+def _undone_text(preview: RollbackPreview) -> str:
+    return f"the {undo_text(preview.undoes)}" if preview.undoes else "the last load or restore"
 
 
-def _print_rollback(preview: dict[str, Any], verb: str) -> None:
+def _print_rollback(preview: RollbackPreview, verb: str) -> None:
     show_line(f"{verb} {_undone_text(preview)}")
-    where = f" in {names_text(preview['buckets'])}" if preview["buckets"] else ""
-    show_line(f"returns {keys_text(preview['returned_keys'], preview['complete'])}{where}")
-    show_line(f"hides {keys_text(preview['hidden_keys'], preview['complete'])}")
+    where = f" in {names_text(preview.buckets)}" if preview.buckets else ""
+    show_line(f"returns {keys_text(preview.returned_keys, preview.complete)}{where}")
+    show_line(f"hides {keys_text(preview.hidden_keys, preview.complete)}")
 
 
 @click.command("prune", epilog="\b\nExample:\n  quorate bucket prune prices --yes")
@@ -230,7 +227,7 @@ def prune_command(bucket: str | None, every: bool, yes: bool, cluster: Cluster, 
     """Free the space of the keys that BUCKET keeps for a rollback."""
     name = _chosen_bucket(bucket, every)
     _confirm_for_bucket("A rollback will no longer be possible. Continue?", name, cluster, yes, as_json)
-    decision = cluster.document("KV.SWAP", "PRUNE", name, write=True)
+    decision = cluster.call(PruneEpoch(name))
     show_document(decision, as_json, lambda _: show_message(f"deleted the previous keys of {bucket or 'all buckets'}"))
 
 
@@ -244,7 +241,8 @@ def _confirm_for_bucket(question: str, bucket: bytes, cluster: Cluster, yes: boo
     check_can_confirm(yes, as_json)
     if bucket != ALL_BUCKETS:
         with cluster.link() as link:
-            if not (fetch_kept(link, bucket) or {}).get("returned_keys"):
+            kept = fetch_kept(link, bucket)
+            if not (kept and kept.returned_keys):
                 warn_if_unknown(link, bucket)
     if not yes:
         confirm(question)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count, islice
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import BinaryIO, Final
 
 import click
 import msgspec
@@ -42,6 +42,8 @@ from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.versions.actor import EPOCH_BITS
+from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.restores import CheckRows, LoadRows
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 VERIFY_BATCH_ROWS = 2_048
@@ -251,9 +253,9 @@ class BlockLoader:
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int, patience: RetryWindow) -> None:
         self._calls = access.calls
         self._bucket = bucket
-        self._staged_epoch = b"%d" % staged
+        self._staged_epoch = staged
         self._retry_window = patience
-        self._load_id = b"%d" % secrets.randbits(EPOCH_BITS)
+        self._load_id = secrets.randbits(EPOCH_BITS)
         self._request_numbers = count(1)
         self._concurrency_limit = asyncio.Semaphore(CONCURRENT_BLOCKS_MAX)
         self._single_put_keys: set[bytes] = set()
@@ -287,27 +289,28 @@ class BlockLoader:
         )
         # Each attempt gets a new request number, because the node gives the records of each attempt new timestamps.
         reply = await self._send_block(
-            b"ROWS", block, lambda: [self._load_id, b"%d" % next(self._request_numbers), packed]
+            block,
+            lambda: LoadRows(self._bucket, self._staged_epoch, self._load_id, next(self._request_numbers), packed),
         )
-        return reply is not None and not reply.get("missed")
+        return reply is not None and not reply.missed
 
     async def _verify_block(self, block: list[Row]) -> list[Row]:
         packed = msgspec.msgpack.encode([(row.key, xxh3_64_intdigest(row.values[0].data)) for row in block])
-        reply = await self._send_block(b"CHECK", block, lambda: [packed])
+        reply = await self._send_block(block, lambda: CheckRows(self._bucket, self._staged_epoch, packed))
         if reply is None:
             self._checks_in_blocks = False
             return []
-        differing = set(reply["differing"])
+        differing = set(reply.differing)
         return [row for place, row in enumerate(block) if place not in differing]
 
-    async def _send_block(self, action: bytes, block: list[Row], arguments: Callable[[], list[bytes]]) -> Any:
+    async def _send_block(self, block: list[Row], make_call: Callable[[], AdminCall[R]]) -> R | None:
         """Send `block` to a replica of its first key. Return the reply, or None if the node refused the block."""
 
-        async def attempt() -> Any:
-            payload = encode(b"KV.RESTORE", action, self._bucket, self._staged_epoch, *arguments())
-            command = Command("KV.RESTORE", payload, bytes, Safety.ONCE, self._slot_of(block[0]))
+        async def attempt() -> R | None:
+            call = make_call()
+            command = Command("KV.RESTORE", encode(*call.words()), bytes, Safety.ONCE, self._slot_of(block[0]))
             try:
-                return json.loads(await self._calls.execute(command, self._bucket, None))
+                return call.read_reply(await self._calls.execute(command, self._bucket, None))
             except CallerError:
                 return None
 

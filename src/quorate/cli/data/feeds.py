@@ -16,6 +16,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document, show_message
 from quorate.client.asynchronous_indexes import unrepeated
+from quorate.interface.calls.buckets import DisableFeed, EnableFeed, ListIndexes
 from quorate.interface.feeds import NOW, POLL_MS, WAIT_MS_MAX, DuplicateFilter
 from quorate.server.directory.json_files import raise_os_errors_as
 
@@ -36,13 +37,12 @@ def feed_command(action: str, bucket: str, cluster: Cluster, as_json: bool) -> N
     with cluster.link() as link:
         if action == "off":
             warn_if_unknown(link, name)
-        listing = ("KV.INDEX", "LIST", name)
-        change = ("KV.FEED", action, name)
-        document = link.document(*listing) if action == "show" else link.document(*change, write=True)
-        while (state := document["feed"]) == "building" and action == "on":
+        listing, change = ListIndexes(name), EnableFeed(name) if action == "on" else DisableFeed(name)
+        document = link.call(listing if action == "show" else change)
+        while (state := document.feed) == "building" and action == "on":
             time.sleep(POLL_MS / 1000)
             # Unlike a listing, a repeated change reports what the reachable nodes have built.
-            document = link.document(*change, write=True) if document.get("stalled") else link.document(*listing)
+            document = link.call(change if document.stalled else listing)
     show_document({"feed": state}, as_json, lambda _: show_message(f"the change feed of {bucket} is {state}"))
 
 

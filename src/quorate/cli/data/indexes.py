@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -19,7 +19,11 @@ from quorate.cli.output.jobs import job_bar, slowest_progress
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document, show_line, show_message, show_table
 from quorate.client.index_checks import nothing_indexed_warning
-from quorate.interface.index_queries import build_subject
+from quorate.interface.calls.buckets import CreateIndex, DropIndex, ListIndexes
+from quorate.interface.index_queries import IndexDocument, IndexesDocument, build_subject
+from quorate.interface.reports.documents import NodeJob
+from quorate.interface.reports.reply import document_of
+from quorate.values.indexes.declarations import IndexType
 
 POLL_INTERVAL_S = 0.2
 JOBS_INTERVAL_S = 1.0
@@ -55,7 +59,7 @@ def index_command() -> None:
 @click.option("--no-wait", is_flag=True, help="Do not wait until the existing keys are indexed.")
 @node_options
 def create_command(
-    bucket: str, name: str, field: str | None, kind: str, no_wait: bool, cluster: Cluster, as_json: bool
+    bucket: str, name: str, field: str | None, kind: IndexType, no_wait: bool, cluster: Cluster, as_json: bool
 ) -> None:
     """Create the index NAME on FIELD, which is NAME by default.
 
@@ -63,20 +67,21 @@ def create_command(
     keys in the background, while clients keep writing.
     """
     stored = bucket_bytes(bucket)
+    create = CreateIndex(stored, name, name if field is None else field, kind)
     with cluster.link() as link:
         warn_if_unknown(link, stored)
-        document = link.document("KV.INDEX", "CREATE", stored, name, name if field is None else field, kind, write=True)
+        document = link.call(create)
         if not no_wait:
-            document = _wait_until_built(link, stored, name, document)
+            document = _wait_until_built(link, create, document)
             if click.get_current_context().get_parameter_source("kind") is ParameterSource.DEFAULT:
                 _warn_if_nothing_is_indexed(link, stored, _find_index(document, name))
     show_document(document, as_json, _print_indexes)
 
 
-def _warn_if_nothing_is_indexed(link: Link, bucket: bytes, index: dict[str, Any]) -> None:
+def _warn_if_nothing_is_indexed(link: Link, bucket: bytes, index: IndexDocument) -> None:
     with suppress(QuorateError):  # The index has been created.
-        if _finds_no_key(link, bucket, index["name"]):
-            show_message(f"warning: {nothing_indexed_warning(index['name'], index['field'])}", err=True)
+        if _finds_no_key(link, bucket, index.name):
+            show_message(f"warning: {nothing_indexed_warning(index.name, index.field)}", err=True)
 
 
 def _finds_no_key(link: Link, bucket: bytes, name: str) -> bool:
@@ -85,26 +90,27 @@ def _finds_no_key(link: Link, bucket: bytes, name: str) -> bool:
     return bool(has_keys) and not any(link.command("KV.QUERY", bucket, name, "TEXT", "LIMIT", "1")[:2])
 
 
-def _wait_until_built(link: Link, bucket: bytes, name: str, document: dict[str, Any]) -> dict[str, Any]:
-    """Show the progress of the index `name`, and return the bucket's indexes once it is ready."""
+def _wait_until_built(link: Link, create: CreateIndex, document: IndexesDocument) -> IndexesDocument:
+    """Show the progress of the new index, and return the bucket's indexes once it is ready."""
+    bucket, name = create.bucket, create.index
     wanted = ("index-build", build_subject(bucket, name))
-    jobs: list[dict[str, Any]] = []
+    jobs: list[NodeJob] = []
     due_s = time.monotonic() + JOBS_INTERVAL_S
     with job_bar() as show:
-        while (index := _find_index(document, name))["state"] != "ready":
+        while (index := _find_index(document, name)).state != "ready":
             if time.monotonic() >= due_s:
                 due_s = time.monotonic() + JOBS_INTERVAL_S
                 try:
-                    jobs = [job for job in fetch_jobs(link) if (job["name"], job["subject"]) == wanted]
+                    jobs = [job for job in fetch_jobs(link) if (job.name, job.subject) == wanted]
                 except QuorateError:  # Only an admin may see the jobs, and each refusal goes to the audit log.
                     jobs = []
                     due_s = math.inf
-            show(*(slowest_progress(jobs) if jobs else (index["progress"], f"building {name}")))
+            show(*(slowest_progress(jobs) if jobs else (index.progress, f"building {name}")))
             time.sleep(POLL_INTERVAL_S)
-            document = link.document("KV.INDEX", "LIST", bucket)
-            if document.get("stalled"):
+            document = link.call(ListIndexes(bucket))
+            if document.stalled:
                 # Unlike a listing, a repeated creation reports what the reachable nodes have built.
-                document = link.document("KV.INDEX", "CREATE", bucket, name, index["field"], index["type"], write=True)
+                document = link.call(create)
         show(1.0, f"built {name}")
     return document
 
@@ -117,8 +123,8 @@ def drop_command(bucket: str, name: str, cluster: Cluster, as_json: bool) -> Non
     """Drop the index NAME. The keys stay."""
     stored = bucket_bytes(bucket)
     with cluster.link() as link:
-        _find_index(link.document("KV.INDEX", "LIST", stored), name)
-        show_document(link.document("KV.INDEX", "DROP", stored, name, write=True), as_json, _print_indexes)
+        _find_index(link.call(ListIndexes(stored)), name)
+        show_document(link.call(DropIndex(stored, name)), as_json, _print_indexes)
 
 
 @index_command.command("list", epilog="\b\nExample:\n  quorate index list users")
@@ -129,10 +135,13 @@ def list_command(bucket: str, count_all: bool, cluster: Cluster, as_json: bool) 
     """List the indexes of BUCKET, with their state and number of entries."""
     stored = bucket_bytes(bucket)
     with cluster.link() as link:
-        document = link.document("KV.INDEX", "LIST", stored)
-        for index in document["indexes"]:
-            index["entries"], index["more_entries"] = _count_entries(link, stored, index["name"], count_all)
-    show_document(document, as_json, _print_indexes)
+        document = link.call(ListIndexes(stored))
+        counts = [_count_entries(link, stored, index.name, count_all) for index in document.indexes]
+    counted = [
+        document_of(index) | {"entries": count, "more_entries": more}
+        for index, (count, more) in zip(document.indexes, counts, strict=True)
+    ]
+    show_document(document, as_json, lambda shown: _print_indexes(shown, counts), indexes=counted)
 
 
 def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int | None, bool]:
@@ -194,23 +203,23 @@ def query_command(
             warn_of_partial_result()
 
 
-def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:
-    for index in document["indexes"]:
-        if index["name"] == name:
-            return dict(index)
+def _find_index(document: IndexesDocument, name: str) -> IndexDocument:
+    for index in document.indexes:
+        if index.name == name:
+            return index
     raise CallerError(f"the bucket has no index '{name}'. `quorate index list` lists its indexes")
 
 
-def _print_indexes(document: dict[str, Any]) -> None:
-    if not document["indexes"]:
+def _print_indexes(document: IndexesDocument, counts: Sequence[tuple[int | None, bool]] = ()) -> None:
+    if not document.indexes:
         show_line("The bucket has no indexes.")
         return
-    rows = []
-    for index in document["indexes"]:
-        state = "ready" if index["state"] == "ready" else f"building, {index['progress']:.0%}"
-        rows.append([index["name"], index["field"], index["type"], state])
-        if "entries" in index:
-            rows[-1].append(f"{index['entries']}+" if index["more_entries"] else index["entries"])
+    rows: list[list[object]] = []
+    for index in document.indexes:
+        state = "ready" if index.state == "ready" else f"building, {index.progress:.0%}"
+        rows.append([index.name, index.field, index.type, state])
+    for row, (count, more) in zip(rows, counts, strict=False):
+        row.append(f"{count}+" if more else count)
     show_table(("index", "field", "type", "state", "entries")[: len(rows[0])], rows)
-    if document["missing"]:
-        show_line(f"Not counted, because they did not answer: {', '.join(document['missing'])}")
+    if document.missing:
+        show_line(f"Not counted, because they did not answer: {', '.join(document.missing)}")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
 from quorate.base.byte_sizes import REDIS_UNITS, format_size, parse_size
@@ -11,7 +9,7 @@ from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.common.options import yes_option
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.size_limits import losses_by_maxmemory
-from quorate.cli.output.tables import show_document
+from quorate.cli.output.tables import show_document, show_message
 from quorate.metadata.redis_settings import POLICIES
 
 
@@ -37,8 +35,5 @@ def maxmemory_command(size: str | None, policy: str | None, yes: bool, cluster: 
             warn_and_confirm(losses_by_maxmemory(link, parse_size("maxmemory", limit, REDIS_UNITS), rule), yes, as_json)
             link.command("CONFIG", "SET", *words, write=True)
         found = [link.command("CONFIG", "GET", name)[1].decode() for name in wanted]
-    show_document({"maxmemory": int(found[0]), "policy": found[1]}, as_json, _print_limit)
-
-
-def _print_limit(document: dict[str, Any]) -> None:
-    click.echo(f"maxmemory={format_size(document['maxmemory'], REDIS_UNITS)}\npolicy={document['policy']}")
+    text = f"maxmemory={format_size(int(found[0]), REDIS_UNITS)}\npolicy={found[1]}"
+    show_document({"maxmemory": int(found[0]), "policy": found[1]}, as_json, lambda _: show_message(text))

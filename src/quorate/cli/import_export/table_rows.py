@@ -35,19 +35,12 @@ from quorate.cli.import_export.dynamodb_items import (
 )
 from quorate.cli.import_export.export_format import DELETION, JSON_TYPE, Value
 from quorate.cli.import_export.row_keys import key_fields
-from quorate.cli.import_export.rows import (
-    CsvRows,
-    ExportRows,
-    LineRows,
-    Row,
-    Rows,
-    is_csv,
-    open_export,
-)
+from quorate.cli.import_export.rows import CsvRows, ExportRows, LineRows, Row, Rows, is_csv, open_export
 from quorate.data.tables import limits
 from quorate.data.tables.numbers import canonical_number
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, check_size
 from quorate.data.tables.values import SCALAR_TYPES
+from quorate.interface.calls.buckets import ShowBucket
 from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
 _decode_json_row: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
@@ -61,7 +54,7 @@ class TableTarget:
         self._bucket = bucket.decode(errors="replace")
         self._table_name = bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace")
         with cluster.link() as link:
-            self._can_hold_table = link.document("KV.BUCKET", bucket)["conflicts"] == "none"
+            self._can_hold_table = link.call(ShowBucket(bucket)).uses_consensus
             name = canonical_name(bucket, DESCRIPTION_KEY)
             _, siblings, *_ = link.command("KV.GET", name, "TIMEOUT", REQUEST_TIMEOUT_MAX_MS)
         self._table = _decode_live_table(siblings[-1][0]) if siblings and self._can_hold_table else None
@@ -295,7 +288,7 @@ def _renew_stream(link: Link, bucket: bytes, staged: int) -> bool:
     table = _decode_table(siblings[-1][0]) if siblings else None
     if table is None or table.stream is None:
         return True
-    if not staged and link.document("KV.BUCKET", bucket)["conflicts"] == "none":
+    if not staged and link.call(ShowBucket(bucket)).uses_consensus:
         options += ["IF", context]
     description = msgspec.json.encode(_with_new_stream(table, table.stream))
     reply = link.command("KV.PUT", name, description, "TYPE", JSON_TYPE, "TTL", 0, *options, write=True)

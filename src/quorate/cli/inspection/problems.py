@@ -5,9 +5,6 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable
-from typing import Any
-
-import msgspec
 
 from quorate.cli.inspection.history import history_problems
 from quorate.cli.inspection.links import network_lines, unstable_lines
@@ -24,12 +21,10 @@ BACKUP_OVERDUE_S = 26 * 3_600
 """A daily backup is overdue at this age. The alert in deploy/alerts.yaml has the same limit."""
 DISK_LOW_FRACTION = 0.1
 COMPARISON_OVERDUE_S = 3_600
-Document = dict[str, Any]
 
 
-def problems_of(document: Document) -> list[str]:
-    """Return one line for each problem in a KV.STATUS document. Nodes with the same problem share a line."""
-    status = msgspec.convert(document, ClusterDocument)
+def problems_of(status: ClusterDocument) -> list[str]:
+    """Return one line for each problem in `status`. Nodes with the same problem share a line."""
     return [
         *network_lines(status),
         *_unhealthy_node_lines(status),
@@ -38,8 +33,8 @@ def problems_of(document: Document) -> list[str]:
         *history_problems(status),
         *(line for host, workers in status.hosts for line in _host_problems(status, host, workers)),
         *unstable_lines(status),
-        *small_region_warnings(document),
-        *regions_behind(document),
+        *small_region_warnings(status),
+        *regions_behind(status),
         *_tombstone_backlog_lines(status),
         *_tombstone_delay_lines(status),
     ]

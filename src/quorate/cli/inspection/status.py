@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
-import msgspec
 
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.other_sides import ask_other_sides
 from quorate.cli.connections.undos import fetch_undos, print_undos
@@ -26,13 +22,24 @@ from quorate.cli.output.tables import (
     duration_text,
     names_text,
     show_document,
+    show_json,
     show_line,
     show_table,
+    show_text,
     size_text,
     width_without_terminal,
 )
-from quorate.interface.reports.documents import ClusterDocument, hints_document, jobs_in_status
+from quorate.interface.calls.members import ShowTransfers
+from quorate.interface.calls.reports import EstimateStaleness, ShowStatus, TablesByOption
+from quorate.interface.reports.documents import (
+    ClusterDocument,
+    HintsDocument,
+    StalenessDocument,
+    TransfersDocument,
+    hints_document,
+)
 from quorate.interface.reports.network import join_sides
+from quorate.interface.undo import UndoDocument
 from quorate.metadata.plans.risks import balance_warnings
 
 PROBLEMS_SHOWN_MAX = 20
@@ -82,17 +89,19 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     requests because too few nodes are left. Overload does not change the exit code.
     """
     with cluster.link() as link:
-        document = link.document("KV.STATUS")
-        document["transfers"] = link.document("KV.TRANSFERS")
-        document["staleness"] = link.document("KV.STALENESS")
-        document["undo"] = fetch_undos(link) if document.get("feature_level", 0) >= LEVEL_0_14 else []
-        document["echoed_options"] = fetch_echoed_options(link, document.get("feature_level", 0))
-    if "network" in document and (away := [one for one in document["members"] if "name" not in one["report"]]):
-        other_sides = ask_other_sides(cluster, document["cluster_id"], away, "KV.STATUS")
-        document["network"] = join_sides(document, other_sides)["network"]
-    with width_without_terminal(None if wide else STATUS_WIDTH):
-        show_document(document, as_json, lambda found: _print_status(found, all_workers, wide))
-    status = msgspec.convert(document, ClusterDocument)
+        status = link.call(ShowStatus())
+        transfers, staleness = link.call(ShowTransfers()), link.call(EstimateStaleness())
+        undos, echoed = fetch_undos(link), fetch_echoed_options(link)
+    if away := [one for one in status.members if not one.report.has_answered]:
+        other_sides = ask_other_sides(cluster, status.cluster_id, away, ShowStatus())
+        status = status.amended(network=join_sides(status, other_sides).network)
+    if as_json:
+        show_json(status, transfers=transfers, staleness=staleness, undo=undos, echoed_options=echoed)
+    else:
+        with width_without_terminal(None if wide else STATUS_WIDTH):
+            show_text(
+                (status, transfers, staleness, undos, echoed), lambda found: _print_status(*found, all_workers, wide)
+            )
     reports = [member.report for member in status.members]
     are_all_ready = all(one.state == "up" and not (one.not_ready_because or one.cannot_vote_because) for one in reports)
     are_disks_healthy = all(one.disk_state == "healthy" for one in reports)
@@ -101,9 +110,15 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     )
 
 
-def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> None:
-    status = msgspec.convert(document, ClusterDocument)
-    transfers = document["transfers"]
+def _print_status(
+    status: ClusterDocument,
+    transfers: TransfersDocument,
+    staleness: StalenessDocument,
+    undos: list[UndoDocument],
+    echoed: TablesByOption | None,
+    all_workers: bool,
+    wide: bool,
+) -> None:
     show_line(f"cluster {status.cluster_id}, ring version {status.ring_version}, feature level {status.feature_level}")
     show_line(f"{status.partitions} partitions, as {status.seen_by} sees it{_versions_in_use(status)}")
     if (age_s := backup_age_s(status)) is not None:
@@ -112,9 +127,9 @@ def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> No
         show_line("no good backup recorded; see `quorate backup --help`")
     for line in history_lines(status):
         show_line(line)
-    if transfers["plan"] is not None:
+    if transfers.plan is not None:
         show_line(f"{plan_text(transfers)}; `quorate transfers` shows its progress")
-    problems = [*transfers.get("blocked", []), *problems_of(document)]
+    problems = [*transfers.blocked, *problems_of(status)]
     warnings = [warning for warning in status.warnings if warning.refused or not _is_trial(status)]
     _print_lines(problems)
     if _is_trial(status) and not problems and not warnings:
@@ -125,20 +140,16 @@ def _print_status(document: dict[str, Any], all_workers: bool, wide: bool) -> No
         show_line(warning_text(warning), mark="warning: ")
     for line in balance_warnings(status.partitions, len(status.members)):
         show_line(line, mark="warning: ")
-    print_echoed_options(document.get("echoed_options"))
-    print_undos(document.get("undo", []))
+    if echoed:
+        print_echoed_options(echoed)
+    print_undos(undos)
     print_status_table(status, troubled_nodes(status), all_workers, wide)
-    print_jobs(jobs_in_status(document))
+    print_jobs(status.jobs)
     _print_leaders(status, all_workers)
-    print_regions(document)
+    print_regions(status)
     print_links(status)
     is_up = any(member.name == status.seen_by and member.report.state == "up" for member in status.members)
-    staleness = document["staleness"]
-    if (
-        is_up
-        and not any(one.refused for one in warnings)
-        and (wide or staleness["r"] + staleness["w"] <= staleness["n"])
-    ):
+    if is_up and not any(one.refused for one in warnings) and (wide or staleness.r + staleness.w <= staleness.n):
         show_line(f"freshness of reads with {staleness_text(staleness)}")
 
 
@@ -192,21 +203,21 @@ def hints_command(cluster: Cluster, as_json: bool) -> None:
     hints on each node (null if it did not answer), and `homes` has the hints for each replica.
     """
     # A node that does not respond is shown as unknown, not as having no hints.
-    show_document(hints_document(cluster.document("KV.STATUS")), as_json, _print_hints)
+    show_document(hints_document(cluster.call(ShowStatus())), as_json, _print_hints)
 
 
-def _print_hints(document: dict[str, Any]) -> None:
+def _print_hints(document: HintsDocument) -> None:
     rows: list[tuple[object, ...]] = []
-    for name, kept in document["nodes"].items():
+    for name, kept in document.nodes.items():
         if kept is None:
             rows.append((name, "no answer", "?", "?", "?"))
             continue
-        share = f"{kept['bytes'] / kept['bytes_max']:.1%} of {size_text(kept['bytes_max'])}"
-        if not kept["homes"]:
+        share = f"{kept.bytes / kept.bytes_max:.1%} of {size_text(kept.bytes_max)}"
+        if not kept.homes:
             rows.append((name, "none", 0, size_text(0), share))
-        for at, (replica, count) in enumerate(kept["homes"].items()):
-            rows.append(("" if at else name, replica, count["hints"], size_text(count["bytes"]), "" if at else share))
+        for at, (replica, count) in enumerate(kept.homes.items()):
+            rows.append(("" if at else name, replica, count.hints, size_text(count.bytes), "" if at else share))
     show_table(("node", "for replica", "hints", "size", "of its limit"), rows)
-    if document["hints"]:
-        each = ", ".join(f"{replica} {count['hints']}" for replica, count in document["homes"].items())
-        click.echo(f"{document['hints']} hints are waiting for their replicas: {each}")
+    if document.hints:
+        each = ", ".join(f"{replica} {count.hints}" for replica, count in document.homes.items())
+        click.echo(f"{document.hints} hints are waiting for their replicas: {each}")

@@ -6,7 +6,6 @@ import time
 from typing import Any, Final
 
 import click
-import msgspec
 
 from quorate.base.byte_sizes import format_size
 from quorate.base.plain_text import printable_line
@@ -14,13 +13,14 @@ from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import names_text, show_document, show_line, show_table, size_text
-from quorate.interface.reports.activity import TOP_ENTRIES_MAX, NodeLoad
+from quorate.interface.calls.reports import ShowTop
+from quorate.interface.reports.activity import TOP_ENTRIES_MAX, NodeLoad, TopDocument
+from quorate.interface.reports.usage import BucketUsage, UserUsage
 from quorate.metadata.workers import by_host
 
 COMMAND_CHARACTERS_MAX: Final = 100
 BUSY_CORES: Final = 0.8
 """A worker that uses this much of its core is listed below its host."""
-_RANKING_FIELDS: Final = ("buckets", "users", "hot_keys", "large_keys", "slow_commands")
 
 
 @click.command("top", epilog="\b\nExamples:\n  quorate top\n  quorate top --json | jq '.large_keys[0]'")
@@ -54,39 +54,44 @@ def top_command(limit: int, wait: int, all_workers: bool, cluster: Cluster, as_j
     """
     ends_s = time.monotonic() + wait
     with cluster.link() as link:
-        document = link.document("KV.TOP")
-        while document["searched"] < 1 and time.monotonic() < ends_s:
+        document = link.call(ShowTop())
+        while document.searched < 1 and time.monotonic() < ends_s:
             sleep_poll_interval()
-            document = link.document("KV.TOP")
-    document |= {name: document.get(name, [])[:limit] for name in _RANKING_FIELDS}
+            document = link.call(ShowTop())
+    document = document.amended(
+        buckets=document.buckets[:limit],
+        users=document.users[:limit],
+        hot_keys=document.hot_keys[:limit],
+        large_keys=document.large_keys[:limit],
+        slow_commands=document.slow_commands[:limit],
+    )
     show_document(document, as_json, lambda found: _print_rankings(found, all_workers))
 
 
-def _print_rankings(document: dict[str, Any], all_workers: bool) -> None:
+def _print_rankings(document: TopDocument, all_workers: bool) -> None:
     hot = [
-        (one["bucket"], one["key"], _rate_text(one["reads_per_s"]), _rate_text(one["writes_per_s"]))
-        for one in document["hot_keys"]
+        (one.bucket, one.key, _rate_text(one.reads_per_s), _rate_text(one.writes_per_s)) for one in document.hot_keys
     ]
-    large = [(one["bucket"], one["key"], one["type"], size_text(one["size_bytes"])) for one in document["large_keys"]]
+    large = [(one.bucket, one.key, one.type, size_text(one.size_bytes)) for one in document.large_keys]
     slow = [
         (
-            f"{one['duration_ms']:,.1f} ms",
-            _format_time_of_day(one["unix_ms"]),
-            one["node"],
-            one["client"],
-            _shorten_command(one["command"]),
+            f"{one.duration_ms:,.1f} ms",
+            _format_time_of_day(one.unix_ms),
+            one.node,
+            one.client,
+            _shorten_command(one.command),
         )
-        for one in document["slow_commands"]
+        for one in document.slow_commands
     ]
-    _print_hosts(msgspec.convert(document.get("nodes", []), list[NodeLoad]), all_workers)
-    _print_usage(document["buckets"], document["users"])
+    _print_hosts(document.nodes, all_workers)
+    _print_usage(document.buckets, document.users)
     _print_ranking("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
     _print_ranking("Large keys", ("bucket", "key", "type", "size"), large)
     _print_ranking("Slow commands in the last hour", ("duration", "at (UTC)", "node", "client", "command"), slow)
-    if document["searched"] < 1:
-        show_line(f"The search for large keys has covered {document['searched']:.0%} of the data. Ask again later.")
-    if document["missing"]:
-        show_line(f"These nodes did not answer, and are not included: {names_text(document['missing'])}.", "! ")
+    if document.searched < 1:
+        show_line(f"The search for large keys has covered {document.searched:.0%} of the data. Ask again later.")
+    if document.missing:
+        show_line(f"These nodes did not answer, and are not included: {names_text(document.missing)}.", "! ")
 
 
 def _print_hosts(nodes: list[NodeLoad], all_workers: bool) -> None:
@@ -113,37 +118,37 @@ def _load_row(name: str, nodes: list[NodeLoad]) -> tuple[str, ...]:
     )
 
 
-def _print_usage(buckets: list[dict[str, Any]], users: list[dict[str, Any]]) -> None:
+def _print_usage(buckets: list[BucketUsage], users: list[UserUsage]) -> None:
     sizes = [
         (
-            one["bucket"],
-            size_text(one["live_bytes"]),
-            size_text(one["dead_bytes"]),
+            one.bucket,
+            size_text(one.live_bytes),
+            size_text(one.dead_bytes),
             _limit_text(one),
-            _rate_text(one["evictions_per_s"]),
-            _rate_text(one["refusals_per_s"]),
+            _rate_text(one.evictions_per_s),
+            _rate_text(one.refusals_per_s),
         )
         for one in buckets
-        if one["live_bytes"] is not None
+        if one.live_bytes is not None
     ]
     traffic = [
         (
-            one["bucket"],
-            one["top_writer"] or "",
-            _rate_text(one["reads_per_s"]),
-            _rate_text(one["writes_per_s"]),
-            size_text(round(one["written_bytes_per_s"])),
+            one.bucket,
+            one.top_writer or "",
+            _rate_text(one.reads_per_s),
+            _rate_text(one.writes_per_s),
+            size_text(round(one.written_bytes_per_s)),
         )
         for one in buckets
-        if one["top_writer"] or one["reads_per_s"] or one["writes_per_s"]
+        if one.top_writer or one.reads_per_s or one.writes_per_s
     ]
     rates = [
         (
-            one["user"],
-            _rate_text(one["commands_per_s"]),
-            size_text(round(one["received_bytes_per_s"])),
-            size_text(round(one["sent_bytes_per_s"])),
-            f"{_rate_text(one['waited_ms_per_s'])} ms",
+            one.user,
+            _rate_text(one.commands_per_s),
+            size_text(round(one.received_bytes_per_s)),
+            size_text(round(one.sent_bytes_per_s)),
+            f"{_rate_text(one.waited_ms_per_s)} ms",
         )
         for one in users
     ]
@@ -152,9 +157,9 @@ def _print_usage(buckets: list[dict[str, Any]], users: list[dict[str, Any]]) -> 
     _print_ranking("Users in the last minute", ("user", "commands/s", "in/s", "out/s", "waited/s"), rates)
 
 
-def _limit_text(bucket: dict[str, Any]) -> str:
-    limit = bucket["max_size"]
-    return f"{bucket['live_bytes'] / limit:.0%} of {format_size(limit)}" if limit else ""
+def _limit_text(bucket: BucketUsage) -> str:
+    limit = bucket.max_size
+    return f"{(bucket.live_bytes or 0) / limit:.0%} of {format_size(limit)}" if limit else ""
 
 
 def _rate_text(per_s: float) -> str:

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
-import msgspec
 
-from quorate.base.errors import CallerError
 from quorate.base.limits import AUTO_REPLACE_DELAY_MAX_S
-from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import Duration
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import duration_text, show_document, show_line
+from quorate.interface.calls.call import AdminCall
+from quorate.interface.calls.members import ForgetSpare, SetAutoReplace, ShowAutoReplace
 from quorate.interface.reports.documents import AutoReplaceDocument, SpareStatus
 
 SAFE_DELAY_MIN_S = 300
@@ -34,20 +31,13 @@ def auto_replace_command(delay: str | None, forget: str | None, cluster: Cluster
     """
     if delay is not None and forget is not None:
         raise click.UsageError("give DELAY or --forget, not both")
-    words = ["SHOW"] if forget is None else ["FORGET", forget]
-    if delay is not None:
-        words = ["SET", str(_parse_delay(delay))]
-    try:
-        document = cluster.document("KV.AUTOREPLACE", *words, write=len(words) > 1)
-    except CallerError as error:
-        if code_of(error) is not ReplyCode.UNKNOWN_COMMAND:
-            raise
-        raise CallerError("auto-replace needs Quorate 0.15. Upgrade all nodes, and run `quorate level raise`") from None
-    if delay is not None and 0 < document["delay_s"] < SAFE_DELAY_MIN_S:
+    call: AdminCall[AutoReplaceDocument] = ShowAutoReplace() if forget is None else ForgetSpare(forget)
+    document = cluster.call(call if delay is None else SetAutoReplace(_parse_delay(delay)))
+    if delay is not None and 0 < document.delay_s < SAFE_DELAY_MIN_S:
         click.echo(
             "warning: with so short a delay, a reboot can remove a host for good. Use 30m in production", err=True
         )
-    show_document(document, as_json, _print_document)
+    show_document(document, as_json, print_auto_replace)
 
 
 def _parse_delay(text: str) -> int:
@@ -56,10 +46,6 @@ def _parse_delay(text: str) -> int:
     if text.isalpha():
         raise click.UsageError("give a delay, as in `quorate auto-replace 30m`, or off")
     return int(Duration(click.IntRange(1, AUTO_REPLACE_DELAY_MAX_S)).convert(text, None, click.get_current_context()))
-
-
-def _print_document(document: dict[str, Any]) -> None:
-    print_auto_replace(msgspec.convert(document, AutoReplaceDocument))
 
 
 def print_auto_replace(document: AutoReplaceDocument) -> None:

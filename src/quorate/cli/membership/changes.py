@@ -10,14 +10,13 @@ completed or aborted.
 
 from __future__ import annotations
 
-import json
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Literal
 
 import click
-import msgspec
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.options import (
@@ -33,8 +32,18 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import has_taken_effect, plan_text, print_transfers, summary_text, watch_plan
-from quorate.cli.output.tables import printable_document, show_document, show_line, show_message, show_table, size_text
-from quorate.interface.membership import FIXED_REGION_MESSAGE, NO_REMEDY, Remedy
+from quorate.cli.output.tables import (
+    printable_document,
+    show_document,
+    show_json,
+    show_line,
+    show_message,
+    show_table,
+    size_text,
+)
+from quorate.interface.calls.members import AbortChange, CommitChange, ListMembers, PlanChange, ShowTransfers
+from quorate.interface.membership import FIXED_REGION_MESSAGE, NO_REMEDY, ChangeRequest, Remedy
+from quorate.interface.reports.documents import Flow, PlanDocument, PlannedShare, TransfersDocument
 from quorate.metadata.workers import by_host
 
 PLANS_MAX = 20
@@ -65,14 +74,14 @@ _stopped_options = stack_decorators(
 _region_option = click.option("--region", help="Instead of NODE: all nodes in this region.")
 
 
-def _target_argument(name: str | None, region: str | None) -> dict[str, str]:
+def _target_argument(kind: Literal["join", "leave"], name: str | None, region: str | None) -> ChangeRequest:
     if name is not None and region is not None:
         raise click.UsageError("name a node or a region, not both")
     if region is not None:
-        return {"region": region}
+        return ChangeRequest(kind, region=region)
     if name is None:
         raise click.UsageError("Missing argument 'NODE'.")
-    return {"node": name}
+    return ChangeRequest(kind, name)
 
 
 def _for_each_node(names: tuple[str, ...], change: Callable[[str | None], int]) -> int:
@@ -94,7 +103,7 @@ def join_command(names: tuple[str, ...], region: str | None, **how: Any) -> int:
     To add all workers of a host, use the host's name: n4 for n4.1 and n4.2. `leave`, `replace`, `weight` and `force`
     accept it too.
     """
-    return _for_each_node(names, lambda name: _run_change({"kind": "join", **_target_argument(name, region)}, **how))
+    return _for_each_node(names, lambda name: _run_change(_target_argument("join", name, region), **how))
 
 
 @click.command("leave", epilog="\b\nExamples:\n  quorate leave n4\n  quorate leave n4 --stopped")
@@ -111,7 +120,7 @@ def leave_command(names: tuple[str, ...], region: str | None, **how: Any) -> int
 
     A node that has left cannot rejoin. To use the machine again, join a new node with an empty data directory.
     """
-    return _for_each_node(names, lambda name: _run_removal({"kind": "leave", **_target_argument(name, region)}, **how))
+    return _for_each_node(names, lambda name: _run_removal(_target_argument("leave", name, region), **how))
 
 
 @click.command("replace", epilog="\b\nExamples:\n  quorate replace n2 --by n7\n  quorate replace n2 --by n7 --stopped")
@@ -124,7 +133,7 @@ def replace_command(name: str, by: str, **how: Any) -> int:
 
     If NODE is down and will not come back, add --stopped.
     """
-    return _run_removal({"kind": "replace", "node": name, "by": by}, **how)
+    return _run_removal(ChangeRequest("replace", node=name, by=by), **how)
 
 
 @click.command("weight", epilog="\b\nExample:\n  quorate weight n2 2")
@@ -133,7 +142,7 @@ def replace_command(name: str, by: str, **how: Any) -> int:
 @_change_options
 def weight_command(name: str, weight: int, **how: Any) -> int:
     """Give NODE a share of the data that is WEIGHT times that of a node with weight 1."""
-    return _run_change({"kind": "weight", "node": name, "weight": weight}, **how)
+    return _run_change(ChangeRequest("weight", node=name, weight=weight), **how)
 
 
 @click.command(
@@ -162,17 +171,17 @@ def relocate_command(
     if deciding_region is not None:
         if name is not None or region is not None or host or zone:
             raise click.UsageError("--deciding-region takes no node, host, zone or --region")
-        return _run_change({"kind": "switch", "region": deciding_region}, **how)
+        return _run_change(ChangeRequest("switch", region=deciding_region), **how)
     if region is not None and name is None and not host and not zone:
         # With only --region, assign that region to all nodes that have none yet.
-        return _run_change({"kind": "rename", "region": "", "by": region}, **how)
+        return _run_change(ChangeRequest("rename", region="", by=region), **how)
     if region is not None:
         raise click.UsageError(FIXED_REGION_MESSAGE)
     if name is None:
         raise click.UsageError("name the node")
     if not host and not zone:
         raise click.UsageError("add --host, --zone or both")
-    return _run_change({"kind": "relocate", "node": name, "host": host, "zone": zone}, **how)
+    return _run_change(ChangeRequest("relocate", node=name, host=host, zone=zone), **how)
 
 
 @click.command("align", epilog="\b\nExample:\n  quorate align --plan-only")
@@ -186,7 +195,7 @@ def align_command(**how: Any) -> int:
     An aligned worker shares its keys with one worker of each other host, so that more requests share a message. New
     clusters are aligned, and stay so. In a cluster that had workers before 0.14, the first run copies most of the data.
     """
-    return _run_change({"kind": "align"}, **how)
+    return _run_change(ChangeRequest("align"), **how)
 
 
 @click.command("abort", epilog="\b\nExample:\n  quorate abort")
@@ -198,37 +207,36 @@ def abort_command(cluster: Cluster, as_json: bool) -> None:
     change is complete, and undo it with the opposite change.
     """
     with ClusterLink(*cluster) as link:
-        before = link.document("KV.TRANSFERS")
-        document = link.document("KV.ABORT", write=True)
+        before = link.call(ShowTransfers())
+        document = link.call(AbortChange())
     if as_json:
-        click.echo(json.dumps(document, indent=1))
+        show_json(document)
         return
-    if document["plan"] is None and before["plan"] is not None:
-        click.echo(f"plan {before['plan']} was aborted")
+    if document.plan is None and before.plan is not None:
+        click.echo(f"plan {before.plan} was aborted")
     print_transfers(printable_document(document))
 
 
-def _run_change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, plan_only: bool) -> int:
+def _run_change(change: ChangeRequest, cluster: Cluster, as_json: bool, yes: bool, plan_only: bool) -> int:
     """Plan, confirm, commit and follow a change. Return the exit code."""
     if not plan_only:
         check_can_confirm(yes, as_json)
     with ClusterLink(*cluster) as link:
         if plan_only:
-            plan = link.ask_any_member("KV.PLAN", json.dumps(change))
+            plan = link.ask_any_member(PlanChange(change))
             show_document(plan, as_json, lambda shown: print_plan(shown, summary_text(change, shown)))
             return OK
         link.learn_members()
         for _ in range(PLANS_MAX):
             _wait_for_other_changes(link)
-            plan, begun = _plan_and_commit(link, change, yes, as_json)
-            if begun is not None:
-                return _wait_for_plan(link, change, plan, begun, as_json)
+            if committed := _plan_and_commit(link, change, yes, as_json):
+                return _wait_for_plan(link, change, *committed, as_json)
             click.echo("the cluster has changed in the meantime: planning again", err=True)
     raise Unavailable(f"the cluster changed {PLANS_MAX} times before the plan could start; try again")
 
 
 def _run_removal(
-    change: dict[str, Any],
+    change: ChangeRequest,
     stopped: bool,
     even_if_running: bool,
     delete_buckets: tuple[str, ...],
@@ -238,64 +246,63 @@ def _run_removal(
     """Run a change that removes a node, adding the options of `_stopped_options` that the operator has set."""
     if even_if_running and not stopped:
         raise click.UsageError("--even-if-running needs --stopped")
-    change = {**change, "stopped": stopped, **({"even_if_running": True} if even_if_running else {})}
     if (remedy := Remedy(delete_buckets, accept_partial_transactions)) != NO_REMEDY:
-        change["remedy"] = msgspec.to_builtins(remedy)
-    return _run_change(change, **how)
+        change = replace(change, remedy=remedy)
+    return _run_change(replace(change, stopped=stopped, even_if_running=even_if_running), **how)
 
 
 def _wait_for_other_changes(link: ClusterLink) -> None:
-    while (document := link.ask_any_member("KV.TRANSFERS"))["plan"] is not None:
+    while (document := link.ask_any_member(ShowTransfers())).plan is not None:
         show_message(f"{plan_text(document)}; waiting for it to finish", err=True)
         watch_plan(link, document)
 
 
 def _plan_and_commit(
-    link: ClusterLink, change: dict[str, Any], yes: bool, as_json: bool
-) -> tuple[dict[str, Any], dict[str, Any] | None]:
+    link: ClusterLink, change: ChangeRequest, yes: bool, as_json: bool
+) -> tuple[PlanDocument, TransfersDocument] | None:
     """Plan a change, ask for confirmation, and commit it. Raises `Abort` if the operator declines.
 
-    Return the plan and the KV.TRANSFERS document after the commit, which is None if the ring changed first.
+    Return the plan and its progress after the commit, or None if the ring changed first.
     """
-    plan: dict[str, Any] = {}
+    plan: PlanDocument | None = None
     try:
-        plan = link.ask_any_member("KV.PLAN", json.dumps(change))
-        if plan.get("blocked"):
-            show_message(f"nothing was changed. {'; '.join(plan['blocked'])}", err=True)
+        plan = link.ask_any_member(PlanChange(change))
+        if plan.blocked:
+            show_message(f"nothing was changed. {'; '.join(plan.blocked)}", err=True)
             raise click.exceptions.Exit(ERROR)
         if not as_json:
             print_plan(printable_document(plan), summary_text(change, plan))
         if not yes:
             confirm("Begin it?")
-        return plan, link.ask_any_member("KV.COMMIT", plan["id"], json.dumps(change), write=True)
+        return plan, link.ask_any_member(CommitChange(plan.id, change))
     except CallerError:
         now = _find_concurrent_change(link, plan)
         if now is None:
             raise
         # The plan may be running despite the error: another operator committed the same plan, or our reply was lost.
-        return plan, now if plan and now["plan"] == plan["id"] else None
+        return (plan, now) if plan and now.plan == plan.id else None
     except (OutcomeUnknown, Unavailable) as error:
         if not plan:
             raise
         try:
-            now = link.ask_any_member("KV.TRANSFERS")
+            now = link.ask_any_member(ShowTransfers())
         except Unavailable:
             raise error from None  # Raise the commit's error, which matters more than the failure of this check.
-        if now["plan"] != plan["id"] and now["ring_version"] <= plan["ring_version"]:
+        if now.plan != plan.id and now.ring_version <= plan.ring_version:
             raise
         return plan, now
 
 
-def _find_concurrent_change(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | None:
-    """Return the KV.TRANSFERS document if a concurrent change explains why a node refused `plan`, or None if the
+def _find_concurrent_change(link: ClusterLink, plan: PlanDocument | None) -> TransfersDocument | None:
+    """Return the transfers if a concurrent change explains why a node refused `plan`, or None if the
     request itself was wrong.
 
     It waits briefly, because a node can refuse a commit shortly before it adopts the new ring.
     """
     give_up_at = time.monotonic() + (CHANGE_SEEN_WITHIN_S if plan else 0.0)
     while True:
-        now: dict[str, Any] = link.ask_any_member("KV.TRANSFERS")
-        if now["plan"] is not None or (plan and now["ring_version"] > plan["ring_version"]):
+        now = link.ask_any_member(ShowTransfers())
+        if now.plan is not None or (plan and now.ring_version > plan.ring_version):
             return now
         if time.monotonic() >= give_up_at:
             return None
@@ -303,77 +310,78 @@ def _find_concurrent_change(link: ClusterLink, plan: dict[str, Any]) -> dict[str
 
 
 def _wait_for_plan(
-    link: ClusterLink, change: dict[str, Any], plan: dict[str, Any], begun: dict[str, Any], as_json: bool
+    link: ClusterLink, change: ChangeRequest, plan: PlanDocument, begun: TransfersDocument, as_json: bool
 ) -> int:
     """Wait for the end of a committed plan, and report the outcome."""
     ended = begun
-    if begun["plan"] == plan["id"]:
+    if begun.plan == plan.id:
         ended = watch_plan(link, begun)
-    members = link.until(lambda _: True, "KV.MEMBERS", ended["ring_version"])
-    if change["kind"] == "align":  # The members stay the same, so a new plan must show the outcome.
+    members = link.until(lambda _: True, ListMembers(), ended.ring_version)
+    if change.kind == "align":  # The members stay the same, so a new plan must show the outcome.
         _wait_for_other_changes(link)
-        following = link.ask_any_member("KV.PLAN", json.dumps(change))
+        following = link.ask_any_member(PlanChange(change))
         # Databases may have grown enough meanwhile for another move.
-        granted = not following["copies"] or following.get("layout_before") == plan.get("layout_after", "")
+        granted = not following.copies or following.layout_before == plan.layout_after
     else:
         granted = has_taken_effect(change, plan, members)
     if as_json:
-        click.echo(json.dumps(ended, indent=1))
+        show_json(ended)
     elif granted:
-        show_message(f"done: {summary_text(change, plan)} (ring version {ended['ring_version']})")
+        show_message(f"done: {summary_text(change, plan)} (ring version {ended.ring_version})")
     if not granted:
         text = "was aborted by an operator, or because a new member did not connect: nothing has changed"
-        click.echo(f"plan {plan['id']} {text}", err=True)
+        click.echo(f"plan {plan.id} {text}", err=True)
         return ERROR
     return OK
 
 
-def print_plan(plan: dict[str, Any], what: str) -> None:
-    show_message(f"plan {plan['id']}: {what} (made for ring version {plan['ring_version']})")
-    members = plan["members"]
+def print_plan(plan: PlanDocument, what: str) -> None:
+    show_message(f"plan {plan.id}: {what} (made for ring version {plan.ring_version})")
+    members = plan.members
     if members:
         _print_members(members)
-    if plan["flows"]:
-        _print_flows(plan["flows"], members)
-    size = "of unknown size" if plan.get("bytes_unknown") else f"about {size_text(plan['bytes'])}"
-    owned = sum(member["owns_before"] for member in members)
+    if plan.flows:
+        _print_flows(plan.flows, members)
+    size = "of unknown size" if plan.bytes_unknown else f"about {size_text(plan.bytes)}"
+    owned = sum(member.owns_before for member in members)
     if members:
         click.echo(
-            f"{plan['partitions_moved']} of {owned} partitions get a new owner (the minimum is "
-            f"{plan['fewest_moves']}); {plan['copies']} copies of partitions are made, {size}"
+            f"{plan.partitions_moved} of {owned} partitions get a new owner (the minimum is "
+            f"{plan.fewest_moves}); {plan.copies} copies of partitions are made, {size}"
         )
-    for sentence in plan.get("consequences", []):
+    for sentence in plan.consequences:
         show_line(sentence)
-    for warning in [*plan.get("blocked", []), *plan["warnings"]]:
+    for warning in [*plan.blocked, *plan.warnings]:
         click.secho("warning: ", fg="red", bold=True, nl=False)
         show_message(warning)
 
 
-def _plan_hosts(members: list[dict[str, Any]]) -> list[tuple[str, list[dict[str, Any]]]]:
+def _plan_hosts(members: list[PlannedShare]) -> list[tuple[str, list[PlannedShare]]]:
     """Group a plan's members by host. If there is only one host, its workers stay apart."""
-    hosts = by_host(members, lambda member: (member["name"], ""))
-    return hosts if len(hosts) > 1 else [(member["name"], [member]) for member in members]
+    hosts = by_host(members, lambda member: (member.name, ""))
+    return hosts if len(hosts) > 1 else [(member.name, [member]) for member in members]
 
 
-def _print_members(members: list[dict[str, Any]]) -> None:
-    owned = max(1, sum(member["owns_after"] for member in members))
+def _print_members(members: list[PlannedShare]) -> None:
+    owned = max(1, sum(member.owns_after for member in members))
     # Copies of partitions mislead: a database that is kept together counts in full, even if it is empty.
-    has_sizes = any(one.get("bytes_after") for one in members)
-    fields = ("owns_before", "owns_after", *(("bytes_before", "bytes_after") if has_sizes else ()))
+    has_sizes = any(one.bytes_after for one in members)
+
     rows = []
     for host, workers in _plan_hosts(members):
-        weight = ", ".join(dict.fromkeys(str(one["weight"]) for one in workers))
-        before, after, *sizes = (sum(one[field] for one in workers) for field in fields)
+        weight = ", ".join(dict.fromkeys(str(one.weight) for one in workers))
+        before, after = sum(one.owns_before for one in workers), sum(one.owns_after for one in workers)
+        sizes = (sum(one.bytes_before for one in workers), sum(one.bytes_after for one in workers)) if has_sizes else ()
         rows.append((host, weight, before, after, f"{after / owned:.1%}", *map(size_text, sizes)))
     titles = ("node", "weight", "owns before", "after", "of all")
     show_table((*titles, "data before", "after") if has_sizes else titles, rows)
 
 
-def _print_flows(node_flows: list[dict[str, Any]], members: list[dict[str, Any]]) -> None:
-    hosts = {one["name"]: host for host, workers in _plan_hosts(members) for one in workers}
+def _print_flows(node_flows: list[Flow], members: list[PlannedShare]) -> None:
+    hosts = {one.name: host for host, workers in _plan_hosts(members) for one in workers}
     flows: Counter[tuple[str, ...]] = Counter()
     for flow in node_flows:
-        flows[tuple(hosts.get(flow[end], flow[end]) for end in ("from", "to"))] += flow["partitions"]
+        flows[tuple(hosts.get(end, end) for end in (flow.source, flow.target))] += flow.partitions
     show_table(("from", "to", "partitions"), [(*ends, count) for ends, count in flows.items()][:FLOWS_SHOWN_MAX])
     if len(flows) > FLOWS_SHOWN_MAX:
         click.echo(f"and {len(flows) - FLOWS_SHOWN_MAX} more; --plan-only --json shows all")

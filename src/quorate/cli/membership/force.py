@@ -7,11 +7,9 @@ unusual word to confirm.
 
 from __future__ import annotations
 
-import json
-from typing import Any
+from collections.abc import Sequence
 
 import click
-import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
@@ -26,8 +24,10 @@ from quorate.cli.common.options import (
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.membership.transfers import print_transfers
-from quorate.cli.output.tables import printable_document, show_message
-from quorate.interface.membership import NO_REMEDY, Remedy
+from quorate.cli.output.tables import printable_document, show_json, show_message
+from quorate.interface.calls.members import ForceRemoval, ListMembers, PreviewForce
+from quorate.interface.calls.reports import ShowRing
+from quorate.interface.membership import Remedy
 from quorate.metadata.plans.removal_advice import names_for_command
 from quorate.metadata.workers import nodes_named
 
@@ -72,27 +72,24 @@ def force_command(
     """
     check_can_confirm(yes, as_json)
     remedy = Remedy(delete_buckets, accept_partial_transactions)
-    chosen = () if remedy == NO_REMEDY else ("REMEDY", json.dumps(msgspec.to_builtins(remedy)))
     with ClusterLink(*cluster) as link:
-        members = link.document("KV.MEMBERS")["members"]
-        ring = link.document("KV.RING")
+        members = link.call(ListMembers()).members
+        ring = link.call(ShowRing())
         staying = _remaining_members(members, lost)
         if not yes:
-            _ask(ring["cluster_id"], lost, staying, _preview_force(link, lost, chosen))
-        insisting = ("RUNNING",) if even_if_running else ()
-        document = link.document("KV.FORCE", json.dumps(list(lost)), *insisting, *chosen, write=True)
+            _ask(ring.cluster_id, lost, staying, _preview_force(link, lost, remedy))
+        document = link.call(ForceRemoval(list(lost), even_if_running, remedy))
     if as_json:
-        click.echo(json.dumps(document, indent=1))
+        show_json(document)
     else:
         print_transfers(printable_document(document))
-        for warning in document.get("warnings", []):
+        for warning in document.warnings:
             click.secho("warning: ", fg="yellow", bold=True, nl=False)
             show_message(warning)
 
 
-def _remaining_members(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
+def _remaining_members(known: Sequence[Member], lost: tuple[str, ...]) -> list[str]:
     """The names of the remaining members. Raises `CallerError` if `lost` names an unknown node, or all nodes."""
-    known = [msgspec.convert(member, Member) for member in members]
     gone: list[Member] = []
     for name in lost:
         found = nodes_named(known, name)
@@ -106,12 +103,12 @@ def _remaining_members(members: list[dict[str, Any]], lost: tuple[str, ...]) -> 
     return staying
 
 
-def _preview_force(link: ClusterLink, lost: tuple[str, ...], remedy: tuple[str, ...]) -> list[str]:
+def _preview_force(link: ClusterLink, lost: tuple[str, ...], remedy: Remedy) -> list[str]:
     """Return the warnings that forcing would cause, without forcing. Raises `CallerError` if it is not possible."""
-    cost = link.document("KV.FORCE", json.dumps(list(lost)), "PREVIEW", *remedy)
-    if cost.get("blocked"):
-        raise CallerError(f"nothing was changed: {cost['blocked'][0]}")
-    return list(cost["warnings"])
+    cost = link.call(PreviewForce(list(lost), remedy))
+    if cost.blocked:
+        raise CallerError(f"nothing was changed: {cost.blocked[0]}")
+    return cost.warnings
 
 
 def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: list[str]) -> None:

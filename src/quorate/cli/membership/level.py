@@ -3,16 +3,15 @@ upgrade."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import click
 
-from quorate.base.errors import CallerError
-from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import check_can_confirm, confirm, yes_option
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.hosts import names_by_host
 from quorate.cli.output.tables import names_text, show_document, show_line, show_message
+from quorate.interface.calls.members import Levels, RaiseLevel, ShowLevel
 
 _EFFECTS: Final = {
     "durability": "a write is acknowledged once it is on disk, so it survives a power failure",
@@ -30,7 +29,7 @@ def level_command() -> None:
 @node_options
 def show_command(cluster: Cluster, as_json: bool) -> None:
     """Show the feature level, and the highest level that each host supports."""
-    show_document(_send_level_command(cluster, "SHOW"), as_json, _print_levels)
+    show_document(cluster.call(ShowLevel()), as_json, _print_levels)
 
 
 @level_command.command("raise")
@@ -44,50 +43,31 @@ def raise_command(yes: bool, cluster: Cluster, as_json: bool) -> None:
     repeatedly, under load.
     """
     check_can_confirm(yes, as_json)
-    before = _send_level_command(cluster, "SHOW")
+    before = cluster.call(ShowLevel())
     for line in _default_change_lines(before):
         show_message(line, err=as_json)
     if not yes:
-        _print_majority_change(before)
         confirm("Nodes cannot go back to an older version afterwards. Continue?")
-    show_document(_send_level_command(cluster, "RAISE"), as_json, _print_levels)
+    show_document(cluster.call(RaiseLevel()), as_json, _print_levels)
 
 
-def _send_level_command(cluster: Cluster, action: str) -> Any:
-    try:
-        return cluster.document("KV.LEVEL", action, write=action == "RAISE")
-    except CallerError as error:
-        if code_of(error) is not ReplyCode.UNKNOWN_COMMAND:
-            raise
-        raise CallerError(
-            f"the node at {cluster.node} runs Quorate 0.1, which has no feature levels. Stop all nodes, then start "
-            "them with this version"
-        ) from None
-
-
-def _print_levels(document: dict[str, Any]) -> None:
-    show_line(f"feature level {document['feature_level']}")
+def _print_levels(document: Levels) -> None:
+    show_line(f"feature level {document.feature_level}")
     members: dict[int | None, list[str]] = {}
-    for name, level in document["supported"].items():
+    for name, level in document.supported.items():
         members.setdefault(level, []).append(name)
     for level, names in members.items():
-        hosts = names_by_host(names, list(document["supported"]))
+        hosts = names_by_host(names, list(document.supported))
         show_line(f"{names_text(hosts)}: {'no answer' if level is None else f'up to level {level}'}")
-    _print_majority_change(document)
     for line in _default_change_lines(document):
         show_line(line)
 
 
-def _default_change_lines(document: dict[str, Any]) -> list[str]:
-    changes = document.get("defaults_after_raise")
+def _default_change_lines(document: Levels) -> list[str]:
+    changes = document.defaults_after_raise
     if not changes:
         return []
     return [
         "Raising the level changes these defaults. Buckets keep their own settings.",
         *(f"  {name}={value}: {_EFFECTS.get(name, 'see the changelog')}" for name, value in changes.items()),
     ]
-
-
-def _print_majority_change(document: dict[str, Any]) -> None:
-    if change := document.get("majority_change"):  # From nodes of 0.15 at level 13.
-        show_line(change)

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import Any
 
 import click
+from msgspec import UNSET
+from msgspec.structs import asdict
 
 from quorate.base.errors import Unavailable
+from quorate.base.members import Member
 from quorate.base.plain_text import printable, printable_line
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
@@ -20,6 +22,17 @@ from quorate.cli.connections.running_jobs import fetch_jobs, watch_jobs
 from quorate.cli.output.hosts import names_by_host
 from quorate.cli.output.jobs import job_bar, print_jobs, slowest_progress
 from quorate.cli.output.tables import duration_text, show_document, show_line, show_message, show_table, size_text
+from quorate.interface.calls.members import ShowTransfers
+from quorate.interface.membership import ChangeRequest
+from quorate.interface.reports.buckets import QuorumDocument
+from quorate.interface.reports.documents import (
+    BucketChange,
+    MembersDocument,
+    MemberTransfer,
+    NamedNode,
+    PlanDocument,
+    TransfersDocument,
+)
 from quorate.metadata.workers import split_worker_name
 
 WAITS_SHOWN_MAX = 20
@@ -46,28 +59,27 @@ def transfers_command(watch: bool, cluster: Cluster, as_json: bool) -> None:
     terminal. With --watch, --json prints one result, when the change has ended.
     """
     with ClusterLink(*cluster) as link:
-        document = link.document("KV.TRANSFERS")
-        if watch and document["plan"] is not None:
+        document = link.call(ShowTransfers())
+        if watch and document.plan is not None:
             document = watch_plan(link, document)
         elif watch and sys.stderr.isatty() and not as_json and fetch_jobs(link):
             watch_jobs(link)
-        if document["plan"] is None:
-            document["jobs"] = []
+        if document.plan is None:
             with suppress(Unavailable):  # The node may just have left the cluster.
-                document["jobs"] = fetch_jobs(link)
+                document = document.amended(jobs=fetch_jobs(link))
     show_document(document, as_json, print_transfers)
 
 
-def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
-    """Show the progress of the plan in `document`, a KV.TRANSFERS reply, until it ends. Return the last reply.
+def watch_plan(link: ClusterLink, document: TransfersDocument) -> TransfersDocument:
+    """Show the progress of the plan in `document` until it ends. Return the last reply.
 
     On Ctrl-C it reports that the plan continues, and raises `KeyboardInterrupt`.
     """
-    plan = document["plan"]
+    plan = document.plan
     reported: set[str] = set()
 
-    def warn_of_obstacles(found: dict[str, Any]) -> None:
-        for obstacle in found.get("blocked", []):
+    def warn_of_obstacles(found: TransfersDocument) -> None:
+        for obstacle in found.blocked:
             if obstacle not in reported:
                 reported.add(obstacle)
                 click.secho(printable(obstacle), fg="yellow", err=True)
@@ -79,15 +91,15 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
             show_message(plan_text(document), err=True)
         with job_bar() as show_bar:
 
-            def ended(found: dict[str, Any]) -> bool:
-                if found["plan"] == plan:
+            def ended(found: TransfersDocument) -> bool:
+                if found.plan == plan:
                     warn_of_obstacles(found)
                     show_bar(*plan_progress(found))
                 else:
                     show_bar(1.0, "the change has ended")
-                return bool(found["plan"] != plan)
+                return found.plan != plan
 
-            return link.until(ended, "KV.TRANSFERS", document["ring_version"])
+            return link.until(ended, ShowTransfers(), document.ring_version)
     except KeyboardInterrupt:
         click.echo(
             f"plan {plan} continues in the background: `quorate transfers --watch` shows it, and `quorate abort` "
@@ -97,46 +109,46 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
         raise
 
 
-def print_transfers(document: dict[str, Any]) -> None:
+def print_transfers(document: TransfersDocument) -> None:
     show_line(plan_text(document))
-    if document["plan"] is not None:
+    if document.plan is not None:
         _print_plan(document)
-    print_jobs(document.get("jobs", []))
+    print_jobs(document.jobs)
 
 
-def _print_plan(document: dict[str, Any]) -> None:
+def _print_plan(document: TransfersDocument) -> None:
     show_line(stage_text(document))
-    for obstacle in document.get("blocked", []):
+    for obstacle in document.blocked:
         show_line(obstacle)
-    members = sorted(document["members"], key=lambda member: member["filled"] is not False)
+    members = sorted(document.members, key=lambda member: member.filled is not False)
     titles = ("node", "filled", "partitions left", "time left", "rate", "received", "ring version")
     show_table(titles, map(_member_progress_row, members), by_importance=True)
     waits = describe_waits(document)
     for wait in waits[:WAITS_SHOWN_MAX]:
-        show_line(f"waiting: {wait}" if wait in document["waiting"] else wait)
+        show_line(f"waiting: {wait}" if wait in document.waiting else wait)
     if len(waits) > WAITS_SHOWN_MAX:
         click.echo(f"and {len(waits) - WAITS_SHOWN_MAX} more; --json shows all")
 
 
-def _member_progress_row(member: dict[str, Any]) -> list[object]:
-    name, version = member["name"], member["confirmed"]
-    if member["filled"] is None:
+def _member_progress_row(member: MemberTransfer) -> list[object]:
+    name, version = member.name, member.confirmed
+    if member.filled is None:
         return [name, "need not be", *("–",) * 4, version]
-    received = f"{member['received_records']} records, {size_text(member['received_bytes'])}"
-    if member["filled"]:
-        return [name, "yes", f"0 of {member['partitions']}", "–", "–", received, version]
-    left = f"{member['partitions_left']} of {member['partitions']}"
-    seconds = member["seconds_left"]
+    received = f"{member.received_records} records, {size_text(member.received_bytes)}"
+    if member.filled:
+        return [name, "yes", f"0 of {member.partitions}", "–", "–", received, version]
+    left = f"{member.partitions_left} of {member.partitions}"
+    seconds = member.seconds_left
     time_left = "unknown" if seconds is None else f"about {duration_text(seconds)}"
-    return [name, "not yet", left, time_left, rate_text(member["bytes_per_s"]), received, version]
+    return [name, "not yet", left, time_left, rate_text(member.bytes_per_s), received, version]
 
 
-def change_text(document: dict[str, Any]) -> str:
+def change_text(document: TransfersDocument) -> str:
     """Describe the members or buckets that a plan changes, such as "n4 joins, n1 leaves"."""
-    members = [one["name"] for one in document.get("members", [])]
-    parts = [f"{name} joins" for name in names_by_host(document["joining"], members)]
-    parts += [f"{name} leaves" for name in names_by_host(document["leaving"], members)]
-    buckets = document.get("buckets", [])
+    members = [one.name for one in document.members]
+    parts = [f"{name} joins" for name in names_by_host(document.joining, members)]
+    parts += [f"{name} leaves" for name in names_by_host(document.leaving, members)]
+    buckets = document.buckets
     changed = [change for change in buckets if not _only_moves(change)]
     parts += map(bucket_text, changed[:BUCKETS_SHOWN_MAX])
     if len(changed) > BUCKETS_SHOWN_MAX:
@@ -144,48 +156,47 @@ def change_text(document: dict[str, Any]) -> str:
     return ", ".join(parts) or ("databases or buckets move" if buckets else "weights, hosts or zones change")
 
 
-def _only_moves(change: dict[str, Any]) -> bool:
+def _only_moves(change: BucketChange) -> bool:
     """True if a bucket that is kept together gets another pin, and keeps its settings."""
-    return change["before"] == change["after"] and "placement" in change["after"]
+    return change.before == change.after and change.after.placement is not UNSET
 
 
-def bucket_text(change: dict[str, Any]) -> str:
+def bucket_text(change: BucketChange) -> str:
     """Describe a change of a bucket: "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2"."""
-    what = "the default" if change["bucket"] is None else printable_line(change["bucket"])
-    return f"{what} changes from {quorum_text(change['before'])} to {quorum_text(change['after'])}"
+    what = "the default" if change.bucket is None else printable_line(change.bucket)
+    return f"{what} changes from {quorum_text(change.before)} to {quorum_text(change.after)}"
 
 
-def quorum_text(quorum: dict[str, Any]) -> str:
+def quorum_text(quorum: QuorumDocument) -> str:
     """Format a quorum as "n=3 r=2 w=2", with the bucket's regions and conflicts if `quorum` has them."""
-    names = ("n", "r", "w", "regions", "placement", "conflicts")
-    return " ".join(f"{name}={quorum[name]}" for name in names if name in quorum)
+    return " ".join(f"{name}={value}" for name, value in asdict(quorum).items() if value is not UNSET)
 
 
-def plan_text(document: dict[str, Any]) -> str:
+def plan_text(document: TransfersDocument) -> str:
     """A summary of the KV.TRANSFERS document in one line."""
-    version = f"ring version {document['ring_version']}" + (", forced" if document.get("forced") else "")
-    if document["plan"] is None:
+    version = f"ring version {document.ring_version}" + (", forced" if document.forced else "")
+    if document.plan is None:
         return f"no change in progress ({version})"
-    return f"plan {document['plan']} is in progress: {change_text(document)} ({version})"
+    return f"plan {document.plan} is in progress: {change_text(document)} ({version})"
 
 
-def stage_text(document: dict[str, Any]) -> str:
-    return _STAGE_DESCRIPTIONS.get(document["stage"], f"stage: {document['stage']}")
+def stage_text(document: TransfersDocument) -> str:
+    return _STAGE_DESCRIPTIONS.get(document.stage, f"stage: {document.stage}")
 
 
-def plan_progress(document: dict[str, Any]) -> tuple[float, str]:
+def plan_progress(document: TransfersDocument) -> tuple[float, str]:
     """The finished fraction and a description of a plan, from a KV.TRANSFERS reply."""
-    if document["stage"] != "read old":
-        return float(document["stage"] == "read new"), _stage_and_wait_text(document)
-    if jobs := [job for job in document.get("jobs", []) if job["name"] in _PLAN_JOBS]:
+    if document.stage != "read old":
+        return float(document.stage == "read new"), _stage_and_wait_text(document)
+    if jobs := [job for job in document.jobs if job.name in _PLAN_JOBS]:
         return slowest_progress(jobs)
-    # There are no jobs in a plan's first second, or on nodes of 0.12.0.
-    total = sum(member["partitions"] for member in document["members"])
-    left = sum(member["partitions_left"] for member in document["members"])
+    # There are no jobs in a plan's first second.
+    total = sum(member.partitions for member in document.members)
+    left = sum(member.partitions_left for member in document.members)
     return 1 - left / total if total else 0.0, _stage_and_wait_text(document)
 
 
-def _stage_and_wait_text(document: dict[str, Any]) -> str:
+def _stage_and_wait_text(document: TransfersDocument) -> str:
     return ", ".join([stage_text(document).split(":", maxsplit=1)[0], *describe_waits(document)[:1]])
 
 
@@ -193,14 +204,14 @@ def rate_text(bytes_per_s: float) -> str:
     return f"{size_text(int(bytes_per_s))}/s"
 
 
-def describe_waits(document: dict[str, Any]) -> list[str]:
+def describe_waits(document: TransfersDocument) -> list[str]:
     """Return one line for each thing that the plan in `document` is waiting for."""
-    found: list[str] = list(document.get("waiting", []))
-    for member in document["members"]:
-        for wait in member.get("waits_for", []):
-            members = ", ".join(wait["members"]) or "nobody"
-            what = f"partitions {_shorten_ranges(wait['partitions'])} from {members}: " if wait["partitions"] else ""
-            found.append(f"{member['name']}: {what}{wait['reason']}")
+    found: list[str] = list(document.waiting)
+    for member in document.members:
+        for wait in member.waits_for:
+            members = ", ".join(wait.members) or "nobody"
+            what = f"partitions {_shorten_ranges(wait.partitions)} from {members}: " if wait.partitions else ""
+            found.append(f"{member.name}: {what}{wait.reason}")
     return found
 
 
@@ -211,60 +222,62 @@ def _shorten_ranges(ranges: str) -> str:
     return ranges[:RANGES_LENGTH_MAX].rsplit(" ", 1)[0] + " …"
 
 
-def has_taken_effect(change: dict[str, Any], plan: dict[str, Any], document: dict[str, Any]) -> bool:
+def has_taken_effect(change: ChangeRequest, plan: PlanDocument, document: MembersDocument) -> bool:
     """True if `change` has taken effect, according to `document`, a KV.MEMBERS reply from after `plan` has ended.
 
     A node that is joining through a later plan does not count as a member.
     """
-    if change["kind"] == "switch":
-        return bool(document.get("deciding_region") == change["region"])
-    there = [member for member in document["members"] if member["side"] != "joins"]
-    if change["kind"] in ("weight", "relocate"):
-        named = [member for member in there if _has_name(member, change["node"])]
-        wanted = {label: change[label] for label in ("weight", "host", "zone") if change.get(label)}
-        return bool(named) and all(member[label] == wanted[label] for member in named for label in wanted)
-    ids = {member["id"] for member in there}
-    if change["kind"] == "join":
-        return all(member["id"] in ids for member in plan["joining"])
-    return not any(member["id"] in ids for member in plan["leaving"])
+    if change.kind == "switch":
+        return document.deciding_region == change.region
+    there = [member for member in document.members if member.side != "joins"]
+    if change.kind in ("weight", "relocate"):
+        named = [member for member in there if _has_name(member, change.node)]
+        return bool(named) and all(
+            change.weight in (0, one.weight) and change.host in ("", one.host) and change.zone in ("", one.zone)
+            for one in named
+        )
+    ids = {member.id for member in there}
+    if change.kind == "join":
+        return all(member.id in ids for member in plan.joining)
+    return not any(member.id in ids for member in plan.leaving)
 
 
-def _has_name(member: dict[str, Any], name: str) -> bool:
+def _has_name(member: Member, name: str) -> bool:
     """True if `name` refers to `member`: as its full name, id or short name, or as the host whose worker it is."""
-    host_name, _ = split_worker_name(member["name"]) or (member["name"], 0)
-    return name in (member["name"], member["id"], host_name) or host_name.startswith(f"{name}.")
+    host_name, _ = split_worker_name(member.name) or (member.name, 0)
+    return name in (member.name, member.id, host_name) or host_name.startswith(f"{name}.")
 
 
-def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
+def summary_text(change: ChangeRequest, plan: PlanDocument) -> str:
     """Describe a requested change: "n4 joins", or "n4 (n4.1, n4.2) joins" for a host with several workers."""
-    gone = " (it has stopped permanently)" if change.get("stopped") else ""
-    if change["kind"] == "rename":
-        return f"region {change['region'] or 'without a name'} is now called {change['by']}"
-    if change["kind"] == "switch":
-        return f"{change['region']} becomes the deciding region"
-    if "region" in change:
-        names = ", ".join(member["name"] for member in [*plan["joining"], *plan["leaving"]])
-        what = "joins" if change["kind"] == "join" else "leaves"
-        return f"region {change['region']} {what}{gone}: {names}"
-    match change["kind"]:
+    gone = " (it has stopped permanently)" if change.stopped else ""
+    if change.kind == "rename":
+        return f"region {change.region or 'without a name'} is now called {change.by}"
+    if change.kind == "switch":
+        return f"{change.region} becomes the deciding region"
+    if change.region is not None:
+        names = ", ".join(member.name for member in [*plan.joining, *plan.leaving])
+        what = "joins" if change.kind == "join" else "leaves"
+        return f"region {change.region} {what}{gone}: {names}"
+    match change.kind:
         case "join":
-            return f"{_name_with_workers(change['node'], plan, 'joining')} joins"
+            return f"{_name_with_workers(change.node, plan.joining)} joins"
         case "leave":
-            return f"{_name_with_workers(change['node'], plan, 'leaving')} leaves{gone}"
+            return f"{_name_with_workers(change.node, plan.leaving)} leaves{gone}"
         case "replace":
-            by = _name_with_workers(change["by"], plan, "joining")
-            return f"{by} takes the place of {_name_with_workers(change['node'], plan, 'leaving')}{gone}"
+            by = _name_with_workers(change.by, plan.joining)
+            return f"{by} takes the place of {_name_with_workers(change.node, plan.leaving)}{gone}"
         case "align":
             return "the workers of all hosts are aligned, and the databases are balanced"
         case "relocate":
-            places = [f"{label} {change[label]}" for label in ("host", "zone") if change[label]]
-            return f"{change['node']} is now in {' and '.join(places)}"
+            places = [f"{label} {name}" for label, name in (("host", change.host), ("zone", change.zone)) if name]
+            return f"{change.node} is now in {' and '.join(places)}"
         case _:
-            return f"{change['node']} gets the weight {change['weight']}"
+            return f"{change.node} gets the weight {change.weight}"
 
 
-def _name_with_workers(name: str, plan: dict[str, Any], side: str) -> str:
-    names = [member["name"] for member in plan[side]]
+def _name_with_workers(name: str, nodes: list[NamedNode]) -> str:
+    names = [member.name for member in nodes]
     parts = [split_worker_name(each) for each in names]
     is_host = bool(parts) and all(part is not None and part[0] == name for part in parts)
     return f"{name} ({', '.join(names)})" if is_host else name

@@ -10,7 +10,6 @@ Erasing the data of running nodes instead would have to cover every kind of stat
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import random
 import shutil
@@ -29,6 +28,9 @@ from quorate.base.errors import CallerError, QuorateError, StartupError, Unavail
 from quorate.cli.nodes.forked_node import ForkedNode, prepare_forks
 from quorate.cli.nodes.local_cluster import NODES_MAX, PEER_PORT_OFFSET, LocalCluster, plan_cluster
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, describe_exit, send_to_child, state_of
+from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.members import ShowTransfers
+from quorate.interface.calls.reports import ShowHints
 from quorate.interface.local_control import ORDER_TIMEOUT_S, LocalAddresses, Order, Reply
 from quorate.net.address import split_address
 from quorate.server.addresses import LOOPBACK
@@ -211,14 +213,19 @@ class AttachedCluster(Supervisor):
             await _http_get(address, "/readyz")
         if len(addresses) == 1:
             return True
-        report = json.loads(await _http_get(addresses[0], "/v1/cluster/hints"))
-        return not report["hints"] and None not in report["nodes"].values()
+        report = await _http_call(addresses[0], ShowHints())
+        return not report.hints and None not in report.nodes.values()
 
     async def _has_no_change_pending(self) -> bool:
         """True if all nodes have the same ring version, and no change of members or buckets is in progress."""
         addresses = [member.http_address for member in self._members.values()]
-        reports = [json.loads(await _http_get(address, "/v1/cluster/transfers")) for address in addresses]
-        return all(one["plan"] is None and one["ring_version"] == reports[0]["ring_version"] for one in reports)
+        reports = [await _http_call(address, ShowTransfers()) for address in addresses]
+        return all(one.plan is None and one.ring_version == reports[0].ring_version for one in reports)
+
+
+async def _http_call(address: str, call: AdminCall[R]) -> R:
+    assert call.route is not None, "the call has a route"
+    return call.read_reply(await _http_get(address, call.route.path))
 
 
 async def _http_get(address: str, path: str) -> bytes:

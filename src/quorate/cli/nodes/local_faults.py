@@ -19,7 +19,9 @@ from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document, show_line
 from quorate.client.wire.credentials import login_arguments
-from quorate.interface.local_control import ACTIONS
+from quorate.interface.calls.members import ListMembers
+from quorate.interface.calls.reports import ShowStatus
+from quorate.interface.local_control import ACTIONS, LocalNodes
 from quorate.interface.reports.documents import ClusterDocument
 
 _WAIT_S: Final = 60
@@ -52,7 +54,7 @@ def local_command(action: str, name: str, cluster: Cluster, as_json: bool) -> No
     The command waits until the cluster has reacted. If a node is back, that includes the delivery of hints. To pause,
     kill or wipe a node, name another one in --node.
     """
-    status = msgspec.convert(cluster.document("KV.STATUS"), ClusterDocument)
+    status = cluster.call(ShowStatus())
     address = next((one.http_address for one in status.members if one.name == status.seen_by), None)
     if address is None or not status.is_local:
         raise CallerError("only nodes that were started by `quorate up` support this")
@@ -68,8 +70,10 @@ def local_command(action: str, name: str, cluster: Cluster, as_json: bool) -> No
 
 def _has_reacted(cluster: Cluster, address: str, action: str, name: str) -> bool:
     if action == "add":
-        return any(one["name"] == name for one in cluster.document("KV.MEMBERS")["candidates"])
-    states = {one["name"]: one["state"] for one in _request(cluster, address, "/v1/local", None)["nodes"]}
+        return any(one.name == name for one in cluster.call(ListMembers()).candidates)
+    states = {
+        one.name: one.state for one in msgspec.convert(_request(cluster, address, "/v1/local", None), LocalNodes).nodes
+    }
     status = msgspec.convert(_request(cluster, address, "/v1/local/cluster", None), ClusterDocument)
     reports = {one.name: one.report for one in status.members}
     if action in ("cut", "pause", "kill"):

@@ -8,13 +8,23 @@ they may contain addresses.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import asdict
 
 from quorate.base.errors import CallerError
+from quorate.interface.reports.reply import document_of
 from quorate.metadata.workers import by_host
 from quorate.net.address import join_address, split_address
 
+if TYPE_CHECKING:
+    from quorate.base.members import Member
+    from quorate.interface.reports.documents import CandidateDocument
+
+_Node = TypeVar("_Node", bound="Member | CandidateDocument")
 _HOST_NAME_FIELDS = ("name", "host", "client_address", "peer_address")
 
 
@@ -28,13 +38,13 @@ def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list
     ]
 
 
-def rows_by_host(nodes: Sequence[dict[str, Any]], all_workers: bool) -> list[tuple[str, list[dict[str, Any]]]]:
+def rows_by_host(nodes: Sequence[_Node], all_workers: bool) -> list[tuple[str, list[_Node]]]:
     """Return the label and the nodes of each row of a table: a host, and below it its workers if `all_workers`."""
     rows = []
-    for host, workers in by_host(nodes, lambda one: (one["name"], one["host"])):
+    for host, workers in by_host(nodes, lambda one: (one.name, one.host)):
         rows.append((host, workers))
         if all_workers and len(workers) > 1:
-            rows += [(f"  {one['name']}", [one]) for one in workers]
+            rows += [(f"  {one.name}", [one]) for one in workers]
     return rows
 
 
@@ -62,13 +72,13 @@ def addresses_text(addresses: Sequence[str]) -> str:
 def strip_common_domain(document: Any) -> tuple[Any, list[str]]:
     """Return `document` with the common domain removed from its names, hosts and addresses, and the removed domains."""
     found: dict[str, set[str]] = {field: set() for field in _HOST_NAME_FIELDS}
-    for field, text in _walk_host_fields(document):
+    for field, text in _walk_host_fields(document_of(document)):
         found[field].add(text.rpartition(":")[0] if field.endswith("_address") else text)
     ends = sorted({end for names in found.values() if (end := common_domain(names))}, key=len, reverse=True)
     if not ends:
         return document, []
     pattern = re.compile(rf"(?<=[\w-])(?:{'|'.join(map(re.escape, ends))})(?![\w-])")
-    return _strip_pattern(document, pattern), ends
+    return map_strings(document, partial(_strip_pattern, pattern)), ends
 
 
 def common_domain(names: Iterable[str]) -> str:
@@ -95,13 +105,18 @@ def _walk_host_fields(document: Any) -> Iterator[tuple[str, str]]:
                 yield field, document[field]
 
 
-def _strip_pattern(document: Any, pattern: re.Pattern[str]) -> Any:
-    if isinstance(document, str):
-        parts = document.split("`")
-        parts[::2] = [pattern.sub("", part) for part in parts[::2]]
-        return "`".join(parts)
-    if isinstance(document, list):
-        return [_strip_pattern(each, pattern) for each in document]
-    if isinstance(document, dict):
-        return {_strip_pattern(name, pattern): _strip_pattern(value, pattern) for name, value in document.items()}
-    return document
+def _strip_pattern(pattern: re.Pattern[str], text: str) -> str:
+    parts = text.split("`")
+    parts[::2] = [pattern.sub("", part) for part in parts[::2]]
+    return "`".join(parts)
+
+
+def map_strings(value: Any, change: Callable[[str], str]) -> Any:
+    """Return a copy of a reply, or of any JSON, in which `change` has replaced each string."""
+    if isinstance(value, Struct):
+        return type(value)(**{name: map_strings(one, change) for name, one in asdict(value).items()})
+    if isinstance(value, dict):
+        return {map_strings(name, change): map_strings(one, change) for name, one in value.items()}
+    if isinstance(value, list | tuple):
+        return type(value)(map_strings(one, change) for one in value)
+    return change(value) if isinstance(value, str) else value

@@ -14,29 +14,41 @@ import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar, cast
 
 import click
 
 from quorate.base.plain_text import duration_text as duration_text  # noqa: PLC0414 - commands import it from here
 from quorate.base.plain_text import names_text as names_text  # noqa: PLC0414
 from quorate.base.plain_text import printable, printable_line
-from quorate.cli.output.hosts import strip_common_domain
+from quorate.cli.output.hosts import map_strings, strip_common_domain
+from quorate.interface.reports.reply import document_of
 
 if TYPE_CHECKING:
     from rich.text import Text
 
+T = TypeVar("T")
 UNLIMITED_WIDTH = 10_000
 _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
 _STATE_STYLES |= {"running": "green", "scheduled": "green", "idle": "dim", "failing": "red"}
 _PIPE_WIDTH: ContextVar[int | None] = ContextVar("pipe_width", default=None)
 
 
-def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) -> None:
-    """Print `document` as JSON, or with `as_text`. On a terminal, the text form has shortened host names."""
+def show_document(document: T, as_json: bool, as_text: Callable[[T], None], **more: object) -> None:
+    """Print `document` as JSON, with the fields `more`, or with `as_text`."""
     if as_json:
-        click.echo(json.dumps(document, indent=1))
-        return
+        show_json(document, **more)
+    else:
+        show_text(document, as_text)
+
+
+def show_json(document: object, **more: object) -> None:
+    """Print `document` with the fields `more`. A node's reply appears as it was received."""
+    click.echo(json.dumps(document_of(document) | document_of(more) if more else document_of(document), indent=1))
+
+
+def show_text(document: T, as_text: Callable[[T], None]) -> None:
+    """Call `as_text` with a printable copy of `document`. On a terminal, its host names are shortened."""
     if screen_width() is not None:
         document, ends = strip_common_domain(document)
         if ends:
@@ -49,13 +61,9 @@ def show_message(text: str, err: bool = False) -> None:
     click.echo(printable(text), err=err)
 
 
-def printable_document(document: Any) -> Any:
+def printable_document(document: T) -> T:
     """Return a copy of `document` in which all control characters are escaped."""
-    if isinstance(document, dict):
-        return {printable_document(name): printable_document(value) for name, value in document.items()}
-    if isinstance(document, list):
-        return [printable_document(value) for value in document]
-    return printable(document) if isinstance(document, str) else document
+    return cast(T, map_strings(document, printable))
 
 
 def screen_width() -> int | None:

@@ -18,39 +18,49 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import compress
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import click
+import msgspec
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError, Unavailable
+from quorate.base.members import Member
 from quorate.base.plain_text import printable
-from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import json_option
 from quorate.cli.connections.cluster_link import sleep_poll_interval
-from quorate.cli.connections.link import Cluster, MemberRoute, node_options
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document, show_message, show_table, size_text
 from quorate.cli.recovery import history
+from quorate.cli.recovery.history import Confirmation, Window
 from quorate.cli.recovery.key_file import key_file_option, new_key_command, read_keys, warn_if_key_is_in
 from quorate.cli.recovery.verification import open_archive, verified_backup
 from quorate.interface.backups.backups import ID_FORMAT, KEPT_BACKUPS_MAX
 from quorate.interface.backups.coverage import replication_of, straddles_conversion, uncovered_partitions
+from quorate.interface.calls.backups import (
+    CheckEncrypted,
+    PartStatus,
+    Pause,
+    PauseTransactions,
+    PruneBackups,
+    RecordBackup,
+    ShowBackup,
+    ShowPublicKey,
+    StartBackup,
+)
 from quorate.metadata.plans.region_changes import buckets_not_in_region
 from quorate.server.backups.encryption import BackupKey, require_library
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import (
-    Archive,
-    Backup,
-    decode_metadata,
-    read_existing,
-)
+from quorate.server.backups.parts import Archive, Backup, decode_metadata, read_existing
 
 CONCURRENT_NODES_MAX: Final = 1_024
 """Up to this many nodes are contacted concurrently, so that their copies are from nearly the same time."""
-_RESTARTED_STATUS: Final = {"state": "failed", "reason": "the node was restarted"}
+_RESTARTED_STATUS: Final = PartStatus("failed", reason="the node was restarted")
 _SYNONYMS: Final = {
     "keygen": "backup new-key",
     "ls": "backup list",
@@ -178,47 +188,80 @@ def create_command(
     path = str(folder.absolute() if isinstance(folder, Path) else folder)
     members = everyone = routed_members(cluster)
     if region is not None:
-        members = [member for member in members if member.get("region", "") == region]
+        members = [member for member in members if member.region == region]
         if not members:
             raise CallerError(f"no node is in region '{region}'. `quorate members` lists them")
-    options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
+    start = StartBackup(path, "", full, region is not None)
     if key is None and isinstance(folder, Path) and (holders := _holders_of_encrypted_backups(members, cluster, path)):
         reason = f"{path} has encrypted backups on {holders[0]}. Add --key-file, or choose another folder"
-        refused = {member["name"]: {"state": "failed", "reason": reason} for member in members}
+        refused = {member.name: PartStatus("failed", reason=reason) for member in members}
         written = _Written(_new_id(), began, refused, set())
     else:
-        written = _BackupWriter(cluster, everyone, members, path, key).write(options, begins_history)
+        written = _BackupWriter(cluster, everyone, members, path, key).write(start, begins_history)
     backup_id, parts, silent = written.id, written.parts, written.silent
-    document = {
-        "id": backup_id,
-        "folder": path,
-        "key_id": None if key is None else key.id,
-        **_summarise_parts(parts, region),
-        "seconds": round(time.monotonic() - began, 1),
-    }
-    if document["covered"] and "not_in_region" not in document:
+    document = _summarise_parts(parts, region)
+    document.id, document.folder, document.key_id = backup_id, path, None if key is None else key.id
+    document.seconds = round(time.monotonic() - began, 1)
+    if document.covered and not document.not_in_region:
         with ThreadPoolExecutor(CONCURRENT_NODES_MAX) as pool:
             list(
                 pool.map(
                     partial(_record_good_backup, cluster, backup_id),
-                    [one for one in everyone if one["name"] not in silent],
+                    [one for one in everyone if one.name not in silent],
                 )
             )
-    if written.has_history and document["covered"]:
-        document["history"] = history.confirm_history(cluster, path)
-    if keep is not None and document["covered"]:
-        done = [member for member in members if parts[member["name"]]["state"] == "done"]
-        document |= _prune_old_backups(done, cluster, path, keep, backup_id)
-    show_document(document, as_json, _print_backup_result)
+    if written.has_history and document.covered:
+        document.history = history.confirm_history(cluster, path)
+    if keep is not None and document.covered:
+        done = [member for member in members if parts[member.name].state == "done"]
+        _prune_old_backups(done, cluster, PruneBackups(path, keep, backup_id), document)
+    shown = {
+        name: {field: value for field, value in part.document.items() if field not in ("metadata", "pinned")}
+        for name, part in parts.items()
+    }
+    show_document(document, as_json, _print_backup_result, nodes=shown)
     written.outlast_id()
-    has_failed = document.get("keep_errors") or ("history" in document and not document["history"]["works"])
-    return NOT_PRUNED if has_failed else _exit_code(document["complete"], document["covered"])
+    has_failed = document.keep_errors or (document.history and not document.history.works)
+    return NOT_PRUNED if has_failed else _exit_code(document.complete, document.covered)
+
+
+class _Coverage(msgspec.Struct, kw_only=True):
+    """What a backup contains."""
+
+    id: str = ""
+    key_id: str | None = None
+    complete: bool
+    covered: bool
+    """True if it has every acknowledged write."""
+    partitions: int
+    uncovered_partitions: int
+    size_bytes: int
+
+
+class _NewBackup(_Coverage, kw_only=True):
+    folder: str = ""
+    seconds: float = 0.0
+    copied_bytes: int
+    nodes: dict[str, PartStatus]
+    not_in_region: list[str] | UnsetType = UNSET
+    history: Confirmation | UnsetType = UNSET
+    removed: list[str] | UnsetType = UNSET
+    keep_errors: dict[str, str] | UnsetType = UNSET
+    versions_retained: bool | UnsetType = UNSET
+
+
+class _StoredBackup(_Coverage, kw_only=True):
+    nodes: list[str]
+    missing: list[str]
+    problems: dict[str, str]
+    history: Window | UnsetType = UNSET
+    too_large: list[str] | UnsetType = UNSET
 
 
 class _Written(NamedTuple):
     id: str
     began: float
-    parts: dict[str, dict[str, Any]]
+    parts: dict[str, PartStatus]
     silent: set[str]
     """The nodes that did not answer."""
     has_history: bool = False
@@ -235,12 +278,12 @@ class _BackupWriter:
     """Has `members` write a backup to `path`, while `everyone` pauses transactions."""
 
     cluster: Cluster
-    everyone: list[dict[str, Any]]
-    members: list[dict[str, Any]]
+    everyone: list[Member]
+    members: list[Member]
     path: str
     key: BackupKey | None
 
-    def write(self, options: list[str], begins_history: bool) -> _Written:
+    def write(self, start: StartBackup, begins_history: bool) -> _Written:
         elsewhere = history.other_destination(self.cluster, self.path)
         if elsewhere and not begins_history:
             show_message(
@@ -249,20 +292,20 @@ class _BackupWriter:
         elif elsewhere:
             # A history that works must not end for a destination that does not. So try that with a plain backup,
             # whose files the second one shares.
-            trial = self._write_plain(options)
-            if not _summarise_parts(trial.parts, None)["covered"]:
+            trial = self._write_plain(start)
+            if not _summarise_parts(trial.parts, None).covered:
                 show_message(f"The history stays in {elsewhere}.", err=True)
                 return trial
             trial.outlast_id()
-            options = []
+            start = replace(start, full=False)
         with history.kept_for_backup(self.cluster, self.path, self.key, begins_history) as outcome:
-            written = self._write_plain(options)
-            outcome.has_part = any(part["state"] == "done" for part in written.parts.values())
+            written = self._write_plain(start)
+            outcome.has_part = any(part.state == "done" for part in written.parts.values())
         return written._replace(has_history=outcome.is_on)
 
-    def _write_plain(self, options: list[str]) -> _Written:
+    def _write_plain(self, start: StartBackup) -> _Written:
         backup_id, began, copied = _new_id(), time.monotonic(), threading.Event()
-        start = ["START", self.path, backup_id, *options]
+        start = replace(start, id=backup_id)
         with transactions_paused(self.everyone, self.cluster, copied) as silent:
             parts = _write_parts(self.members, self.cluster, start, self.key, silent, copied)
         return _Written(backup_id, began, parts, silent)
@@ -272,88 +315,75 @@ def _new_id() -> str:
     return time.strftime(ID_FORMAT, time.gmtime())
 
 
-def _holders_of_encrypted_backups(members: list[dict[str, Any]], cluster: Cluster, path: str) -> list[str]:
+def _holders_of_encrypted_backups(members: list[Member], cluster: Cluster, path: str) -> list[str]:
     """Return the members whose latest backup in `path` is encrypted. Each refuses to add plaintext to its own folder,
     but a new host with a disk of its own would not know that the key was forgotten."""
 
-    def is_encrypted(member: dict[str, Any]) -> bool:
+    def is_encrypted(member: Member) -> bool:
         try:
             with cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
-                return bool(link.document("KV.BACKUP", "ENCRYPTED", path)["encrypted"])
+                return link.call(CheckEncrypted(path)).encrypted
         except Forbidden:
             raise
-        except QuorateError:  # The node is down, or runs Quorate 0.15.
+        except QuorateError:  # The node is down.
             return False
 
     with ThreadPoolExecutor(min(len(members), CONCURRENT_NODES_MAX)) as pool:
-        return [member["name"] for member in compress(members, pool.map(is_encrypted, members))]
+        return [member.name for member in compress(members, pool.map(is_encrypted, members))]
 
 
 def _write_parts(
-    members: list[dict[str, Any]],
+    members: list[Member],
     cluster: Cluster,
-    start: list[str],
+    start: StartBackup,
     key: BackupKey | None,
     silent: set[str],
     copied: threading.Event,
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, PartStatus]:
     """Have all members except the `silent` ones write their parts of the backup, and return each member's result. Set
     `copied` once all have copied their stores."""
-    found: dict[str, dict[str, Any]] = {
-        name: {"state": "failed", "reason": "the node did not answer"} for name in silent
-    }
-    names = [member["name"] for member in members]
+    found: dict[str, PartStatus] = {name: PartStatus("failed", reason="the node did not answer") for name in silent}
+    names = [member.name for member in members]
     showing = threading.Lock()
     with local_job("backup", "bytes") as show, ThreadPoolExecutor(min(len(members), CONCURRENT_NODES_MAX)) as pool:
 
-        def on_progress(name: str, document: dict[str, Any]) -> None:
+        def on_progress(name: str, document: PartStatus) -> None:
             found[name] = document
             all_answered = all(name in found for name in names)
             with showing:
                 known = list(found.values())
-                done, total = (sum(each.get(field, 0) for each in known) for field in ("done_bytes", "total_bytes"))
-                is_sized = all(each.get("total_bytes") or each["state"] != "writing" for each in known)
+                done, total = sum(each.done_bytes for each in known), sum(each.total_bytes for each in known)
+                is_sized = all(each.total_bytes or each.state != "writing" for each in known)
                 show(done, total if is_sized else None)
-            writing = [each for each in known if each["state"] == "writing"]
-            if all_answered and all(each.get("pinned") for each in writing):
+            writing = [each for each in known if each.state == "writing"]
+            if all_answered and all(each.pinned for each in writing):
                 copied.set()
 
-        def follow(member: dict[str, Any]) -> None:
+        def follow(member: Member) -> None:
             try:
                 node = cluster.at(member)
-                encryption = [] if key is None else ["KEY", _wrap_key(key, node, start[2])]
-                for state in node.job(["KV.BACKUP", *start, *encryption], ["writing"]):
-                    on_progress(member["name"], state if state.get("id") == start[2] else _RESTARTED_STATUS)
+                wrapped = key and key.wrap(bytes.fromhex(node.call(ShowPublicKey()).public_key), start.id)
+                for state in node.job(replace(start, wrapped_key=wrapped), ShowBackup()):
+                    on_progress(member.name, state if state.id == start.id else _RESTARTED_STATUS)
             except Forbidden:
                 raise
             except QuorateError as error:
-                on_progress(member["name"], {"state": "failed", "reason": str(error)})
+                on_progress(member.name, PartStatus("failed", reason=str(error)))
 
-        list(pool.map(follow, [member for member in members if member["name"] not in silent]))
+        list(pool.map(follow, [member for member in members if member.name not in silent]))
     return {name: found[name] for name in names}
 
 
-def _wrap_key(key: BackupKey, node: MemberRoute, backup_id: str) -> str:
-    """Encrypt `key` so that only `node` can read it."""
-    try:
-        public_key = node.document("KV.BACKUP", "PUBLICKEY")["public_key"]
-    except CallerError as error:
-        if code_of(error) is not ReplyCode.BACKUP_USAGE:
-            raise
-        raise CallerError("this version cannot encrypt. Upgrade all nodes, and run `quorate level raise`") from None
-    return key.wrap(bytes.fromhex(public_key), backup_id).hex()
-
-
-def _summarise_parts(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, Any]:
+def _summarise_parts(parts: dict[str, PartStatus], region: str | None) -> _NewBackup:
     """Summarise the nodes' results, and check that they cover all acknowledged writes, or those of one `region`."""
-    done = [part for part in parts.values() if part["state"] == "done"]
+    done = [part for part in parts.values() if part.state == "done"]
     uncovered = partitions = 1
     elsewhere: list[str] = []
     if done:
-        rings = list(map(decode_metadata, dict.fromkeys(part["metadata"] for part in done)))
+        rings = list(map(decode_metadata, dict.fromkeys(part.metadata for part in done)))
         metadata = max(rings, key=lambda found: found.ring.version)
-        receiving = [part["number"] for part in done if part["receives_hints"]]
-        copies = {part["number"]: part["unfilled"] for part in done}
+        receiving = [part.number for part in done if part.receives_hints]
+        copies = {part.number: part.unfilled for part in done}
         uncovered = uncovered_partitions(
             replication_of(metadata), copies, receiving, () if region is None else (region,)
         )
@@ -365,85 +395,71 @@ def _summarise_parts(parts: dict[str, dict[str, Any]], region: str | None) -> di
             uncovered = partitions
         if region is not None:
             elsewhere = buckets_not_in_region(metadata.ring, metadata.buckets, region)
-    for part in parts.values():
-        part.pop("metadata", None)
-        part.pop("pinned", None)
-    return {
-        "complete": len(done) == len(parts),
-        "covered": not uncovered,
-        "partitions": partitions,
-        "uncovered_partitions": uncovered,
-        **({"not_in_region": elsewhere} if elsewhere else {}),
-        "size_bytes": sum(part["total_bytes"] for part in done),
-        "copied_bytes": sum(part["copied_bytes"] for part in done),
-        "nodes": parts,
-    }
+    return _NewBackup(
+        complete=len(done) == len(parts),
+        covered=not uncovered,
+        partitions=partitions,
+        uncovered_partitions=uncovered,
+        not_in_region=elsewhere or UNSET,
+        size_bytes=sum(part.total_bytes for part in done),
+        copied_bytes=sum(part.copied_bytes for part in done),
+        nodes=parts,
+    )
 
 
-def _record_good_backup(cluster: Cluster, backup_id: str, member: dict[str, Any]) -> None:
+def _record_good_backup(cluster: Cluster, backup_id: str, member: Member) -> None:
     """Have `member` store the time of this good backup. Monitoring uses the latest time that any member has."""
-    with suppress(QuorateError):  # Ignore a node that is down, or that runs Quorate 0.10.
-        cluster.at(member).document("KV.BACKUP", "DONE", backup_id)
+    with suppress(QuorateError):  # Ignore a node that is down.
+        cluster.at(member).call(RecordBackup(backup_id))
 
 
-def _prune_old_backups(
-    members: list[dict[str, Any]], cluster: Cluster, path: str, keep: int, good_id: str
-) -> dict[str, Any]:
-    """Have the members remove old backups. Return the ids of the removed ones, and the error of each that failed."""
-    removed: set[str] = set()
-    errors: dict[str, str] = {}
-    is_versioned = False
+def _prune_old_backups(members: list[Member], cluster: Cluster, call: PruneBackups, result: _NewBackup) -> None:
+    """Have the members remove old backups. Add their ids to `result`, and the error of each member that failed."""
+    replies, errors = [], {}
     for member in members:
         try:
-            with cluster.at(member).link() as link:
-                try:
-                    reply = link.document("KV.BACKUP", "PRUNE", path, keep, good_id)
-                except CallerError as error:
-                    if code_of(error) is not ReplyCode.BACKUP_USAGE:
-                        raise
-                    # Quorate 0.10 does not accept a backup id here.
-                    reply = link.document("KV.BACKUP", "PRUNE", path, keep)
-                removed.update(reply["removed"])
-                is_versioned |= reply.get("versioned", False)
+            replies.append(cluster.at(member).call(call))
         except QuorateError as error:
-            errors[member["name"]] = str(error)
-            show_message(f"{member['name']}: old backups were not removed: {error}", err=True)
-    return {"removed": sorted(removed), "keep_errors": errors, **({"versions_retained": True} if is_versioned else {})}
+            errors[member.name] = str(error)
+            show_message(f"{member.name}: old backups were not removed: {error}", err=True)
+    result.removed = sorted({one for reply in replies for one in reply.removed})
+    result.keep_errors = errors
+    result.versions_retained = any(reply.versioned for reply in replies) or UNSET
 
 
 def _exit_code(complete: bool, covered: bool) -> int:
     return ERROR if not covered else OK if complete else UNAVAILABLE
 
 
-def _print_backup_result(document: dict[str, Any]) -> None:
+def _print_backup_result(document: _NewBackup) -> None:
     rows = []
-    for name, part in document["nodes"].items():
-        sizes = [size_text(part.get(field)) for field in ("total_bytes", "copied_bytes")]
-        rows.append((name, part["state"], *sizes, part.get("seconds")))
+    for name, part in document.nodes.items():
+        figures = (size_text(part.total_bytes), size_text(part.copied_bytes), part.seconds) if part.id else (None,) * 3
+        rows.append((name, part.state, *figures))
     show_table(("node", "state", "size", "copied", "seconds"), rows)
-    for name, part in document["nodes"].items():
-        if part.get("reason"):
-            click.echo(f"{name}: {part['reason']}")
-    if not any(part["state"] == "done" for part in document["nodes"].values()):
+    for name, part in document.nodes.items():
+        if part.reason:
+            click.echo(f"{name}: {part.reason}")
+    if not any(part.state == "done" for part in document.nodes.values()):
         click.echo("The backup failed on every node. No earlier backup was removed.")
         return
-    size, copied = size_text(document["size_bytes"]), size_text(document["copied_bytes"])
-    click.echo(f"backup {document['id']}: {size}, of which {copied} are new, in {document['seconds']} s")
-    if document["key_id"]:
-        click.echo(f"encrypted with key {document['key_id']}")
-    elsewhere = document.get("not_in_region", [])
+    size, copied = size_text(document.size_bytes), size_text(document.copied_bytes)
+    click.echo(f"backup {document.id}: {size}, of which {copied} are new, in {document.seconds} s")
+    if document.key_id:
+        click.echo(f"encrypted with key {document.key_id}")
+    elsewhere = document.not_in_region
     if elsewhere:
         names = ", ".join(elsewhere)
         click.echo(f"The region does not store {names}, or has only non-voting copies. Back up all regions.")
     else:
-        _print_coverage(document["complete"], document["uncovered_partitions"], document["partitions"])
-    if not document["covered"] and not elsewhere:
+        _print_coverage(document.complete, document.uncovered_partitions, document.partitions)
+    if not document.covered and not elsewhere:
         click.echo("No earlier backup was removed. Start another one when `quorate status` reports no problems.")
-    if "history" in document:
-        history.print_confirmation(document["history"])
-    if document.get("removed"):
-        click.echo(f"removed {', '.join(document['removed'])}")
-    if document.get("versions_retained"):
+    if document.history:
+        history.print_confirmation(document.history)
+    if document.removed:
+        click.echo(f"removed {', '.join(document.removed)}")
+    if document.versions_retained:
         click.echo(
             "The bucket retains the removed backups as noncurrent versions. "
             "A lifecycle rule can free their space once any Object Lock retention has ended."
@@ -472,7 +488,7 @@ def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
     archive = open_archive(folder)
     documents = [_describe_backup(_read_for_list(archive, backup_id)) for backup_id in archive.ids()]
     if (catalog := history.read_catalog(folder)) is not None and documents:
-        documents[-1]["history"] = history.describe_window(catalog.covered())
+        documents[-1].history = history.describe_window(catalog.covered())
     show_document(documents, as_json, _print_list)
 
 
@@ -506,82 +522,78 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, key_file: 
     """
     keys = read_keys(key_file)
     with verified_backup(folder, backup_id, keys) as backup:
-        document = {
-            **_describe_backup(backup),
-            "records": backup.records,
-            "too_large": list(map(printable, backup.too_large)),
-        }
+        document = replace(_describe_backup(backup), too_large=list(map(printable, backup.too_large)))
     checked = history.verify_history(folder, backup, keys)
     if checked is not None:
-        document["history"] = checked
-    show_document(document, as_json, _print_verified)
-    if backup.too_large or (checked and checked["lost_seconds"]):
+        document.history = checked
+    show_document(document, as_json, _print_verified, records=backup.records)
+    if backup.too_large or (checked and checked.lost_seconds):
         return ERROR
-    return _exit_code(document["complete"] and not (checked and checked["problems"]), document["covered"])
+    return _exit_code(document.complete and not (checked and checked.problems), document.covered)
 
 
-def _describe_backup(backup: Backup) -> dict[str, Any]:
+def _describe_backup(backup: Backup) -> _StoredBackup:
     uncovered, partitions = backup.uncovered()
-    return {
-        "id": backup.id,
-        "nodes": list(backup.parts),
-        "missing": backup.missing,
-        "problems": backup.problems,
-        "complete": bool(backup.parts) and not backup.missing and not any((backup.gaps or {}).values()),
-        "covered": not uncovered,
-        "partitions": partitions,
-        "uncovered_partitions": uncovered,
-        "size_bytes": backup.size_bytes,
-        "key_id": backup.key_id,
-    }
+    return _StoredBackup(
+        id=backup.id,
+        nodes=list(backup.parts),
+        missing=backup.missing,
+        problems=backup.problems,
+        complete=bool(backup.parts) and not backup.missing and not any((backup.gaps or {}).values()),
+        covered=not uncovered,
+        partitions=partitions,
+        uncovered_partitions=uncovered,
+        size_bytes=backup.size_bytes,
+        key_id=backup.key_id,
+    )
 
 
-def _print_list(documents: list[dict[str, Any]]) -> None:
+def _print_list(documents: list[_StoredBackup]) -> None:
     rows = []
     for one in documents:
-        covered = "all" if one["covered"] else "some may be missing"
-        missing = ", ".join(one["missing"]) or None
-        rows.append((one["id"], size_text(one["size_bytes"]), len(one["nodes"]), missing, covered, one["key_id"]))
+        covered = "all" if one.covered else "some may be missing"
+        missing = ", ".join(one.missing) or None
+        rows.append((one.id, size_text(one.size_bytes), len(one.nodes), missing, covered, one.key_id))
     heads = ["backup", "size", "nodes", "missing", "acknowledged writes"]
-    if any(one["key_id"] for one in documents):
+    if any(one.key_id for one in documents):
         heads.append("key")
     show_table(heads, [row[: len(heads)] for row in rows])
-    if documents and "history" in documents[-1]:
-        history.print_window(documents[-1]["history"])
+    if documents and documents[-1].history:
+        history.print_window(documents[-1].history)
 
 
-def _print_verified(document: dict[str, Any]) -> None:
-    for name, problem in document["problems"].items():
+def _print_verified(document: _StoredBackup) -> None:
+    for name, problem in document.problems.items():
         click.echo(f"{name}: {problem}")
-    for name in document["missing"]:
-        if name not in document["problems"]:
+    for name in document.missing:
+        if name not in document.problems:
             click.echo(f"{name}: its part is missing")
-    if document["complete"]:
-        click.echo(f"backup {document['id']} is complete and intact: {len(document['nodes'])} nodes")
-    _print_coverage(document["complete"], document["uncovered_partitions"], document["partitions"])
-    for name in document["too_large"]:
+    if document.complete:
+        click.echo(f"backup {document.id} is complete and intact: {len(document.nodes)} nodes")
+    _print_coverage(document.complete, document.uncovered_partitions, document.partitions)
+    for name in document.too_large or ():
         click.echo(f"key {name} is too large to be restored: merge its siblings, and make another backup")
-    if document["problems"]:
+    if document.problems:
         click.echo("`quorate backup DEST --full` makes a backup that shares no files with the damaged ones.")
-    if "history" in document:
-        history.print_window(document["history"])
+    if document.history:
+        history.print_window(document.history)
 
 
 @contextmanager
-def transactions_paused(members: list[dict[str, Any]], cluster: Cluster, copied: threading.Event) -> Iterator[set[str]]:
+def transactions_paused(members: list[Member], cluster: Cluster, copied: threading.Event) -> Iterator[set[str]]:
     """Pause transactions until `copied` is set. Yield the members that did not answer, which must not write a part."""
     with ThreadPoolExecutor(len(members)) as pool:
         # A node that finds its disk hung refuses the next stage, and so does not prolong the pause.
         list(pool.map(partial(_send_pause_stage, "SYNC", cluster), members))
         answers = list(pool.map(partial(_send_pause_stage, "DRAIN", cluster), members))
-        if not any(answer and answer["needed"] for answer in answers):
+        if not any(answer and answer.needed for answer in answers):
             yield set()
             return
         drained = [member for member, answer in zip(members, answers, strict=True) if answer is not None]
         answers = list(pool.map(partial(_send_pause_stage, "FREEZE", cluster), drained))
-        frozen = {member["name"] for member, answer in zip(drained, answers, strict=True) if answer is not None}
+        frozen = {member.name for member, answer in zip(drained, answers, strict=True) if answer is not None}
 
-        def keep_paused(member: dict[str, Any]) -> None:
+        def keep_paused(member: Member) -> None:
             while not copied.wait(_RENEW_INTERVAL_S):
                 _send_pause_stage("RENEW", cluster, member)
             _send_pause_stage("END", cluster, member)
@@ -589,20 +601,19 @@ def transactions_paused(members: list[dict[str, Any]], cluster: Cluster, copied:
         for member in drained:
             pool.submit(keep_paused, member)
         try:
-            yield {member["name"] for member in members} - frozen
+            yield {member.name for member in members} - frozen
         finally:
             copied.set()
 
 
-def _send_pause_stage(stage: str, cluster: Cluster, member: dict[str, Any]) -> dict[str, Any] | None:
+def _send_pause_stage(stage: str, cluster: Cluster, member: Member) -> Pause | None:
     """Send one `stage` of the pause to `member`. Return its reply, or None if it did not answer."""
     try:
         with cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
-            answer: dict[str, Any] = link.document("KV.BACKUP", "PAUSE", stage)
-            return answer
+            return link.call(PauseTransactions(stage))
     except Forbidden:
         raise
     except CallerError:  # This node cannot write backups, so it needs no pause.
-        return {"needed": False}
+        return Pause(False)
     except QuorateError:
         return None

@@ -14,15 +14,15 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Final
 
 import click
+import msgspec
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.limits import (
-    REQUEST_TIMEOUT_MAX_MS,
-)
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.connections.bucket_sizes import fetch_sizes, losses_in_bucket, losses_of_kept_keys
@@ -54,11 +54,34 @@ from quorate.cli.recovery.restored_settings import restore_settings
 from quorate.cli.recovery.table_copies import warn_if_copy_expires
 from quorate.cli.recovery.write_hold import HELD_BUCKETS_MAX, buckets_to_hold, fetch_conflict_modes, writes_held
 from quorate.dynamo.ring.buckets import BucketSettings
+from quorate.interface.calls.access import ListUsers
+from quorate.interface.calls.reports import ShowRing, ShowStatus
+from quorate.interface.calls.restores import BeginRestore, RestoreTarget
 from quorate.metadata.default_settings import buckets_to_restore
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
 
 _LOSSES_SHOWN_MAX: Final = 100
+
+
+class _LoadedBucket(msgspec.Struct, frozen=True):
+    bucket: str
+    keys: int
+    left_out: str
+
+
+class _Result(msgspec.Struct, frozen=True):
+    id: str
+    keys: int
+    tombstones: int
+    deleted_since: int
+    written_since: int
+    damaged_copies: int
+    too_large: int
+    left_out: int
+    users: list[str]
+    has_users: bool
+    seconds: float
 
 
 @dataclass
@@ -104,12 +127,15 @@ class BucketRestore:
             self._restore()
             return
         loaded = [
-            {"bucket": printable(self.new_name or one), "keys": self.backup.keys_by_bucket.get(one, 0)}
-            | {"left_out": self.left_out.reason(one, self.new_name or one)}
+            _LoadedBucket(
+                printable(self.new_name or one),
+                self.backup.keys_by_bucket.get(one, 0),
+                self.left_out.reason(one, self.new_name or one),
+            )
             for one in sorted(self.backup.buckets)
         ]
         plan = {"id": self.backup.id, "dry_run": True, "buckets": loaded, "warnings": losses}
-        show_document(plan, self.as_json, partial(_print_plan, self.backup.title))
+        show_document(plan, self.as_json, lambda _: _print_plan(self.backup.title, loaded))
 
     def _restore(self) -> None:
         backup = self.backup
@@ -131,7 +157,7 @@ class BucketRestore:
             with cluster.link() as link:
                 adds_users = empty and self._is_whole if self.users is None else self.users
                 added = restore_users(backup.users, link) if adds_users else []
-                present_users = link.document("KV.USERS")
+                present_users = link.call(ListUsers())
             loader = self._load_and_swap() if self.replace else self._load()
         self.whole.check_result(loader.displaced)
         set_after_swap(later, cluster)
@@ -146,8 +172,20 @@ class BucketRestore:
                 restore_settings(backed_up, link, applies)
             if skipped := ", ".join(sorted(backup.users.keys() - present_users)):
                 click.echo(printable(f"users not restored: {skipped}. --users adds them"), err=True)
-        result = {"id": backup.id, **loader.document(), "users": added, "has_users": bool(present_users)}
-        result["seconds"] = round(time.monotonic() - began, 1)
+        totals = loader.totals
+        result = _Result(
+            backup.id,
+            keys=totals.restored,
+            tombstones=totals.tombstones,
+            deleted_since=totals.deleted_since,
+            written_since=totals.written_since,
+            damaged_copies=loader.reader.damaged,
+            too_large=loader.too_large,
+            left_out=loader.skipped,
+            users=added,
+            has_users=bool(present_users),
+            seconds=round(time.monotonic() - began, 1),
+        )
         show_document(result, self.as_json, partial(_print_restore_result, backup.title, self._is_whole))
         if not self.incomplete:
             loader.check_sizes("so they are missing")
@@ -163,27 +201,26 @@ class BucketRestore:
             redis = backup.newest.cluster().redis
             yield from losses_by_maxmemory(link, redis.maxmemory or 0, redis.policy)
 
-    def _read_members(self) -> list[dict[str, Any]]:
+    def _read_members(self) -> list[Member]:
         """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
         with self.cluster.link() as link:
-            check_feature_level(self.backup, link.document("KV.STATUS"))
-            return list(link.document("KV.RING")["members"])
+            check_feature_level(self.backup, link.call(ShowStatus()).feature_level)
+            return link.call(ShowRing()).members
 
-    def _prepare_members(self, bucket: bytes) -> list[Any]:
+    def _prepare_members(self, bucket: bytes) -> list[RestoreTarget]:
         """Prepare every member for the restore, and return their replies. Raises `Unavailable` if one is down."""
         epoch = 0 if self.dry_run else max(part.epochs for part in self.backup.readable.values())
-        named = [bucket] if bucket else []
         states = []
         for member in self._members:
             try:
-                states.append(self.cluster.at(member).document("KV.RESTORE", "BEGIN", epoch, *named))
+                states.append(self.cluster.at(member).call(BeginRestore(epoch, bucket)))
             except Unavailable as error:
                 advice = "A restore needs all nodes: start it, or remove it from the cluster"
-                raise Unavailable(f"{member['name']}: {error}. {advice}") from None
+                raise Unavailable(f"{member.name}: {error}. {advice}") from None
         return states
 
     def _is_empty(self, bucket: bytes) -> bool:
-        return all(state["empty"] for state in self._prepare_members(bucket))
+        return all(state.empty for state in self._prepare_members(bucket))
 
     def _check_again(self) -> None:
         """Repeat the checks if a client has written to an empty bucket before the hold began."""
@@ -207,7 +244,7 @@ class BucketRestore:
                 "add --replace"
             )
         states = self._prepare_members(self._targets[self.buckets[0]]) if self.merge else []
-        self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else {}, resumes)
+        self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else None, resumes)
         for source in self.buckets if self.merge else ():
             self._check_revived_keys(source, self._targets[source])
         self.whole = PartialTransactionChecks(backup, self.new_name, self.left_out, self.accept_partial_transactions)
@@ -275,9 +312,7 @@ class BucketRestore:
             target = self.new_name or bucket
             if staged:
                 return staged_route(target, staged.get(target) or staged[ALL_BUCKETS])
-            source = self.sources.of(bucket, target)
-            subcommand = (b"RECORDS",) if source is None else (b"MERGE", source.value)
-            return Route(target, subcommand, self.whole.must_be_whole(bucket))
+            return Route(target, self.sources.of(bucket, target), self.whole.must_be_whole(bucket))
 
         def route_of(bucket: bytes) -> Route | None:
             return None if self.left_out.skips(bucket, self.new_name or bucket) else choose_route(bucket)
@@ -287,7 +322,7 @@ class BucketRestore:
             try:
                 asyncio.run(loader.run(self.cluster, reader.records(), self.backup.records))
             except (Unavailable, KeyboardInterrupt):
-                progress = f"{loader.outcomes['restored']} keys were restored. {self._resume_advice()}"
+                progress = f"{loader.totals.restored} keys were restored. {self._resume_advice()}"
                 show_message("nothing was replaced" if staged else progress, err=True)
                 raise
         return loader
@@ -323,26 +358,26 @@ def _losses_in_cluster(backup: Backup, link: Link) -> Iterator[str]:
         yield "this replaces ALL buckets. To replace only some, name them with --bucket"
 
 
-def _print_plan(title: str, document: dict[str, Any]) -> None:
-    for one in document["buckets"]:
-        effect = f"would be left out: {one['left_out']}" if one["left_out"] else f"would load {keys_text(one['keys'])}"
-        click.echo(f"{one['bucket']}: {effect}")
+def _print_plan(title: str, loaded: list[_LoadedBucket]) -> None:
+    for one in loaded:
+        effect = f"would be left out: {one.left_out}" if one.left_out else f"would load {keys_text(one.keys)}"
+        show_message(f"{one.bucket}: {effect}")
     click.echo(f"dry run with {title}: nothing was changed")
 
 
-def _print_restore_result(title: str, is_whole: bool, document: dict[str, Any]) -> None:
-    show_message(f"restored {document['keys']} keys of {title} in {document['seconds']} s")
-    if document["deleted_since"]:
-        show_message(f"{document['deleted_since']} keys were deleted after the backup, and stay deleted")
-    if document["written_since"]:
-        show_message(f"{document['written_since']} keys have been written in the cluster, and keep those values")
-    if document["deleted_since"] or document["written_since"]:
+def _print_restore_result(title: str, is_whole: bool, document: _Result) -> None:
+    show_message(f"restored {document.keys} keys of {title} in {document.seconds} s")
+    if document.deleted_since:
+        show_message(f"{document.deleted_since} keys were deleted after the backup, and stay deleted")
+    if document.written_since:
+        show_message(f"{document.written_since} keys have been written in the cluster, and keep those values")
+    if document.deleted_since or document.written_since:
         show_line("To get their old values, restore with --key, or with --bucket BUCKET --as NAME.")
-    if document["damaged_copies"]:
-        show_message(f"{document['damaged_copies']} damaged records or blocks were left out")
-    if document["too_large"]:
-        show_message(f"{document['too_large']} records are too large to be restored")
-    if document["users"]:
-        show_line(f"added users: {', '.join(document['users'])}")
-    elif is_whole and not document["has_users"]:
+    if document.damaged_copies:
+        show_message(f"{document.damaged_copies} damaged records or blocks were left out")
+    if document.too_large:
+        show_message(f"{document.too_large} records are too large to be restored")
+    if document.users:
+        show_line(f"added users: {', '.join(document.users)}")
+    elif is_whole and not document.has_users:
         show_line("This cluster has no users. Add them with `quorate user set`.")

@@ -9,13 +9,15 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 import msgspec
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, DamagedRecord, Forbidden, QuorateError
-from quorate.base.reply_codes import ReplyCode, code_of
+from quorate.base.members import Member
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
@@ -27,6 +29,8 @@ from quorate.cli.recovery.time_window import parse_second, second_zone_notice
 from quorate.cli.recovery.verification import open_archive, read_selected_records, termination_as_interrupt
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT
 from quorate.interface.backups.history import NodeHistory, utc_text
+from quorate.interface.calls.backups import ShipHistory, ShowHistory, ShowPublicKey, StartHistory, StopHistory
+from quorate.interface.reports.node_report import HistoryReport
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.archive import open_history
 from quorate.server.backups.object_store import ObjectStore
@@ -38,7 +42,6 @@ if TYPE_CHECKING:
 
 # ruff: noqa: PLC0415 - `moments` loads RocksDB
 
-Document = dict[str, Any]
 
 BACKUP_WAIT_S: Final = 60.0
 """How long `backup` waits for the history to reach the new backup."""
@@ -49,21 +52,45 @@ _NODES_IN_FLIGHT: Final = 64
 _GAPS_SHOWN: Final = 20
 
 
-def fetch_history(cluster: Cluster) -> Document | None:
-    """Return the cluster's `HistoryReport`, or None if it keeps no history."""
+class Confirmation(msgspec.Struct, frozen=True):
+    """Whether the history can restore a second after a new backup."""
+
+    destination: str
+    works: bool
+    latest_s: int | None
+    problems: dict[str, str]
+
+
+class Gap(msgspec.Struct, frozen=True):
+    first_s: int
+    last_s: int
+
+
+class Window(msgspec.Struct, frozen=True):
+    """The seconds that can be restored. Only `backup verify` sets the fields from `problems` on."""
+
+    earliest_s: int | None
+    latest_s: int | None
+    gaps: list[Gap]
+    problems: list[str] | UnsetType = UNSET
+    lost_seconds: int | UnsetType = UNSET
+    read_since_s: int | UnsetType | None = UNSET
+
+
+def fetch_history(cluster: Cluster) -> HistoryReport | None:
+    """Return None if the cluster keeps no history."""
     try:
-        history: Document | None = cluster.document("KV.BACKUP", "WINDOW")["history"]
+        return cluster.call(ShowHistory()).history
     except Forbidden:
         raise
-    except CallerError:  # The node runs Quorate 0.15, or keeps its data in memory.
+    except CallerError:  # The node keeps its data in memory.
         return None
-    return history
 
 
 def other_destination(cluster: Cluster, destination: str) -> str:
     """Return where the cluster keeps its history, if that is not `destination`. Otherwise return ""."""
     history = fetch_history(cluster)
-    return "" if history is None or history["destination"] == destination else str(history["destination"])
+    return "" if history is None or history.destination == destination else history.destination
 
 
 @dataclass
@@ -78,74 +105,64 @@ def kept_for_backup(cluster: Cluster, destination: str, key: BackupKey | None, b
     """Turn the history on before a backup, and off again if that writes nothing. A history that is already in
     `destination` gets the backup's key."""
     before = fetch_history(cluster)
-    continues = before is not None and before["destination"] == destination
+    continues = before is not None and before.destination == destination
     if begins and before is not None and not continues:
         await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)
     # A ring change needs a majority, which a backup does not. So do not ask for one that changes nothing.
-    is_unchanged = before is not None and continues and before["key_id"] == ("" if key is None else key.id)
+    is_unchanged = before is not None and continues and before.key_id == ("" if key is None else key.id)
     if (begins or continues) and not is_unchanged:
         _turn_on(cluster, destination, key)
     if begins and before is not None and not continues:
-        show_message(f"The history in {before['destination']} ends here, and a new one begins.", err=True)
+        show_message(f"The history in {before.destination} ends here, and a new one begins.", err=True)
     outcome = BackupOutcome(begins or continues)
     try:
         yield outcome
     finally:
         if begins and before is None and not outcome.has_part:
             with suppress(QuorateError):
-                turn_off(cluster)
+                cluster.call(StopHistory())
 
 
 def _turn_on(cluster: Cluster, destination: str, key: BackupKey | None) -> None:
+    call = StartHistory(destination)
     with cluster.link() as link:
-        encryption = []
         if key is not None:
-            public_key = bytes.fromhex(link.document("KV.BACKUP", "PUBLICKEY")["public_key"])
-            encryption = [key.id, key.for_history().wrap(public_key, HISTORY_KEY_CONTEXT).hex()]
-        try:
-            link.document("KV.BACKUP", "HISTORY", "ON", destination, *encryption, write=True)
-        except CallerError as error:
-            if code_of(error) is not ReplyCode.BACKUP_USAGE:
-                raise
-            raise CallerError("this version has no history. Upgrade all nodes, and run `quorate level raise`") from None
+            public_key = bytes.fromhex(link.call(ShowPublicKey()).public_key)
+            call = StartHistory(destination, key.id, key.for_history().wrap(public_key, HISTORY_KEY_CONTEXT))
+        link.call(call)
 
 
-def turn_off(cluster: Cluster) -> None:
-    cluster.document("KV.BACKUP", "HISTORY", "OFF", write=True)
-
-
-def await_second(cluster: Cluster, second: int, limit_s: float) -> Document:
-    """Have the nodes upload their changes until `second` can be restored, or the time is up. Return the `latest_s`
-    that can be restored, and the `problems` by node."""
+def await_second(cluster: Cluster, second: int, limit_s: float) -> tuple[int | None, dict[str, str]]:
+    """Have the nodes upload their changes until `second` can be restored, or the time is up. Return the latest second
+    that can be restored, and the problems by node."""
     members, deadline = routed_members(cluster), time.monotonic() + limit_s
 
-    def ship(member: Document) -> Document:
+    def ship(member: Member) -> HistoryReport | None:
         with suppress(QuorateError), cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
-            return link.document("KV.BACKUP", "SHIP")["history"] or {}
-        return {}
+            return link.call(ShipHistory()).history
+        return None
 
     with ThreadPoolExecutor(_NODES_IN_FLIGHT) as pool:
         while True:
-            reports = dict(zip([one["name"] for one in members], pool.map(ship, members), strict=True))
-            latest_s = max(report.get("latest_s") or 0 for report in reports.values())
+            reports = {one.name: found for one, found in zip(members, pool.map(ship, members), strict=True) if found}
+            latest_s = max((report.latest_s or 0 for report in reports.values()), default=0)
             if latest_s >= second or time.monotonic() > deadline:
-                problems = {name: report["problem"] for name, report in reports.items() if report.get("problem")}
-                return {"latest_s": latest_s or None, "problems": problems}
+                return latest_s or None, {name: report.problem for name, report in reports.items() if report.problem}
             sleep_poll_interval()
 
 
-def confirm_history(cluster: Cluster, destination: str) -> Document:
+def confirm_history(cluster: Cluster, destination: str) -> Confirmation:
     """Wait until a second after the backup that has just ended can be restored, and describe the result."""
     second = int(time.time()) + 1
-    found = await_second(cluster, second, BACKUP_WAIT_S)
-    return {"destination": destination, "works": (found["latest_s"] or 0) >= second, **found}
+    latest_s, problems = await_second(cluster, second, BACKUP_WAIT_S)
+    return Confirmation(destination, (latest_s or 0) >= second, latest_s, problems)
 
 
-def print_confirmation(history: Document) -> None:
-    if history["works"]:
-        click.echo(f"history: on, in {history['destination']}. `quorate restore --to` loads any later second.")
+def print_confirmation(history: Confirmation) -> None:
+    if history.works:
+        click.echo(f"history: on, in {history.destination}. `quorate restore --to` loads any later second.")
         return
-    for name, problem in history["problems"].items():
+    for name, problem in history.problems.items():
         click.echo(f"{name}: {problem}")
     show_message("The history is on, but cannot restore a second after this backup yet. Check `quorate status`.")
 
@@ -161,17 +178,13 @@ def stop_history_command(cluster: Cluster, as_json: bool) -> None:
     """
     history, latest_s = fetch_history(cluster), None
     if history is not None:
-        latest_s = await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)["latest_s"]
-    try:
-        turn_off(cluster)  # Even without a history, because the node may have an old ring.
-    except CallerError as error:
-        if code_of(error) is not ReplyCode.BACKUP_USAGE:  # Quorate 0.15 keeps none.
-            raise
+        latest_s, _ = await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)
+    cluster.call(StopHistory())  # Even without a history, because the node may have an old ring.
     message = "The cluster keeps no history."
     if history is not None:
-        message = f"Stopped the history in {history['destination']}."
+        message = f"Stopped the history in {history.destination}."
         message += f" Its latest second is {utc_text(latest_s)}." if latest_s else ""
-    document = {"destination": history and history["destination"], "latest_s": latest_s}
+    document = {"destination": history and history.destination, "latest_s": latest_s}
     show_document(document, as_json, lambda _: show_message(message))
 
 
@@ -234,7 +247,7 @@ def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: i
     history, now_s = fetch_history(cluster), int(time.time())
     second = now_s + 1 if wanted is None else wanted
     destination = str(place.absolute() if isinstance(place, Path) else place)
-    if history and history["destination"] == destination and (history["latest_s"] or 0) < second <= now_s + 1:
+    if history and history.destination == destination and (history.latest_s or 0) < second <= now_s + 1:
         await_second(cluster, second, RECENT_WAIT_S)
 
 
@@ -250,7 +263,7 @@ def _nearest_text(covered: list[tuple[int, int]], second: int) -> str:
     return f"The nearest that it covers: {' and '.join(f'--to {utc_text(one)}' for one in nearest)}"
 
 
-def verify_history(place: Path | ObjectStore, backup: Backup, keys: Sequence[BackupKey]) -> Document | None:
+def verify_history(place: Path | ObjectStore, backup: Backup, keys: Sequence[BackupKey]) -> Window | None:
     """Read the segments since `backup`, and describe the window without the damaged ones. None if there is none."""
     catalog = read_catalog(place)
     if catalog is None:
@@ -267,7 +280,7 @@ def verify_history(place: Path | ObjectStore, backup: Backup, keys: Sequence[Bac
         problems.append(f"{folder}: the changes from {utc_text(first_s)} to {utc_text(last_s)} are missing")
         missing.update(second for second in range(first_s, last_s + 1) if not _includes(listed, second))
     lost_s = listed_s - covered_s + len(missing)
-    return {**describe_window(covered), "problems": problems, "lost_seconds": lost_s, "read_since_s": since_s}
+    return replace(describe_window(covered), problems=problems, lost_seconds=lost_s, read_since_s=since_s)
 
 
 def _holes_since(catalog: Catalog, since_s: int) -> list[tuple[str, int, int]]:
@@ -297,27 +310,24 @@ def _remove_damaged_segments(catalog: Catalog, since_s: int, keys: Sequence[Back
     return problems
 
 
-def describe_window(covered: list[tuple[int, int]]) -> Document:
+def describe_window(covered: list[tuple[int, int]]) -> Window:
     """Describe the ranges of seconds that can be restored, and the gaps between them."""
-    return {
-        "earliest_s": covered[0][0] if covered else None,
-        "latest_s": covered[-1][1] if covered else None,
-        "gaps": [{"first_s": before[1] + 1, "last_s": after[0] - 1} for before, after in pairwise(covered)],
-    }
+    gaps = [Gap(before[1] + 1, after[0] - 1) for before, after in pairwise(covered)]
+    return Window(covered[0][0], covered[-1][1], gaps) if covered else Window(None, None, gaps)
 
 
-def print_window(window: Document) -> None:
-    for problem in window.get("problems", ()):
+def print_window(window: Window) -> None:
+    for problem in window.problems or ():
         click.echo(problem)
-    if window["latest_s"] is None:
+    if window.earliest_s is None or window.latest_s is None:
         click.echo("history: no second can be restored")
         return
-    gaps = window["gaps"]
+    gaps = window.gaps
     but = ", except:" if gaps else ""
-    click.echo(f"history: any second from {utc_text(window['earliest_s'])} to {utc_text(window['latest_s'])}{but}")
+    click.echo(f"history: any second from {utc_text(window.earliest_s)} to {utc_text(window.latest_s)}{but}")
     if len(gaps) > _GAPS_SHOWN:
         click.echo(f"  {len(gaps) - _GAPS_SHOWN:,} earlier gaps, which --json lists")
     for gap in gaps[-_GAPS_SHOWN:]:
-        click.echo(f"  gap from {utc_text(gap['first_s'])} to {utc_text(gap['last_s'])}")
-    if (since_s := window.get("read_since_s")) and window["earliest_s"] < since_s:
+        click.echo(f"  gap from {utc_text(gap.first_s)} to {utc_text(gap.last_s)}")
+    if (since_s := window.read_since_s) and window.earliest_s < since_s:
         click.echo(f"The changes before {utc_text(since_s)} were not read. To check them, verify an earlier backup.")

@@ -31,6 +31,7 @@ from quorate.cli.recovery.time_window import TimeWindow
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.merged_records import StoredRecord
+from quorate.interface.calls.restores import ListTimes, ReadTimes
 from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.plain.results import got
 
@@ -134,7 +135,7 @@ def live_keys(records: Iterable[StoredRecord], prefix: bytes) -> Iterator[tuple[
 def _list_times(link: Link, bucket: bytes) -> Iterator[tuple[bytes, int, int]]:
     cursor = b""
     while True:
-        cursor, rows = link.command("KV.RESTORE", "LIST", bucket, cursor)
+        cursor, rows = link.call(ListTimes(bucket, cursor))
         yield from rows
         if not cursor:
             return
@@ -142,5 +143,6 @@ def _list_times(link: Link, bucket: bytes) -> Iterator[tuple[bytes, int, int]]:
 
 def fetch_times(link: Link, bucket: bytes, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bool, int]]:
     for batch in in_batches(keys):
-        for key, (exists, written) in zip(batch, link.command("KV.RESTORE", "TIMES", bucket, *batch), strict=True):
+        times = link.call(ReadTimes(bucket, list(batch)))
+        for key, (exists, written) in zip(batch, times, strict=True):
             yield key, bool(exists), written

@@ -11,17 +11,17 @@ import asyncio
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain, islice
-from typing import Any, Final
+from itertools import islice
+from typing import Final
 
 import click
+import msgspec
 
 from quorate.base.errors import CallerError, QuorateError
-from quorate.base.feature_level import LEVEL_0_14
 from quorate.base.keyspace import TOKEN_BUCKET, canonical_name, slot_of_name, split_storage_key
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.base.plain_text import printable, printable_line
@@ -44,6 +44,8 @@ from quorate.cli.recovery.restored_properties import restore_properties
 from quorate.cli.recovery.time_window import TimeWindow
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.ring.buckets import read_only_message
+from quorate.interface.calls.buckets import CancelEpoch, ShowBucket, StageEpoch
+from quorate.interface.calls.restores import BeginRestore, CopyKeys, DeleteKeys
 from quorate.metadata.default_settings import buckets_to_restore
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.parts import Backup
@@ -57,6 +59,31 @@ _REASONS_BY_OUTCOME: Final = {
     "written_since": "it was written during the restore, and keeps that value",
     "missing": "its old value has just expired, or could not be loaded",
 }
+
+
+class _BucketPlan(msgspec.Struct, frozen=True):
+    """The number of a bucket's keys for each `Action`, and the first names of those that change."""
+
+    bucket: str
+    examples: dict[Action, list[str]]
+    short_grace_s: int | None
+    overwrite: int
+    recreate: int
+    delete: int
+    undated: int
+    gone_later: int
+    in_backup: int
+    other_ttl: int
+
+
+class _Result(msgspec.Struct, frozen=True):
+    id: str
+    buckets: list[_BucketPlan]
+    seconds: float
+    keys: int
+    deleted: int
+    written_since: int
+    missing: int
 
 
 @dataclass
@@ -84,11 +111,7 @@ class KeyRestore:
             raise CallerError(f"cannot store the list of keys: {error}. Set TMPDIR to a larger folder") from None
 
     def _plan_and_restore(self, link: Link) -> None:
-        if link.document("KV.STATUS").get("feature_level", 0) < LEVEL_0_14:
-            raise CallerError(
-                f"--key and --written-between need feature level {LEVEL_0_14}. Upgrade all nodes, then run `quorate "
-                "level raise`. Or load the bucket under another name, with --bucket BUCKET --as NAME"
-            )
+
         plans = {source: self._plan_bucket(link, source) for source in sorted(self.backup.buckets - {TOKEN_BUCKET})}
         for bucket, key in self.keys:
             if not self._plan.action_of(self.new_name or bucket, key):
@@ -97,13 +120,13 @@ class KeyRestore:
                     f"nothing was restored: {self.backup.title} has no key '{printable(key)}' in bucket "
                     f"'{printable(bucket)}', or the key has expired. `quorate backup list` shows {others_shown}"
                 )
-        changed = [source for source, plan in plans.items() if any(plan[action] for action in _CHANGES)]
+        changed = [source for source, plan in plans.items() if plan.overwrite or plan.recreate or plan.delete]
         warnings = [text for plan in plans.values() for text in self._describe(plan)]
         others = {one: OtherRegions(self.cluster, link, self.new_name or one) for one in changed if self.window}
         warnings += [text for one in others.values() for text in one.warnings()]
-        result: dict[str, Any] = {"id": self.backup.id, "buckets": list(plans.values())}
         if self.dry_run:
-            show_document(result | {"dry_run": True}, self.as_json, partial(_print_plan, self.backup.title))
+            result = {"id": self.backup.id, "buckets": list(plans.values()), "dry_run": True}
+            show_document(result, self.as_json, lambda _: _print_plan(self.backup.title, plans.values()))
         warnings += self._check_transactions(link, changed)
         warn_and_confirm(warnings, self.yes or self.dry_run or not changed, self.as_json)
         if self.dry_run:
@@ -118,17 +141,16 @@ class KeyRestore:
                 advice += f", with --written-between {self.window.start_ms / 1000} {self.window.end_ms / 1000}"
             show_message(f"Only some keys may be restored. {advice}", err=True)
             raise
-        result["keys"] = self._outcomes["restored"]
-        result |= {name: self._outcomes[name] for name in ("deleted", *_REASONS_BY_OUTCOME)}
-        result["seconds"] = round(time.monotonic() - began, 1)
-        show_document(result, self.as_json, partial(_print_result, self.backup.title))
-        if left := self._outcomes["missing"] + sum(plan["undated"] for plan in plans.values()):
+        counts = (self._outcomes[name] for name in ("restored", "deleted", *_REASONS_BY_OUTCOME))
+        done = _Result(self.backup.id, list(plans.values()), round(time.monotonic() - began, 1), *counts)
+        show_document(done, self.as_json, partial(_print_result, self.backup.title))
+        if left := done.missing + sum(plan.undated for plan in plans.values()):
             raise CallerError(f"{left} keys were not restored: see the warnings")
 
     def _open_reader(self, source: bytes) -> closing[BackupReader]:
         return closing(BackupReader(self.backup, source, keys=[one for one in self.keys if one[0] == source]))
 
-    def _plan_bucket(self, link: Link, source: bytes) -> dict[str, Any]:
+    def _plan_bucket(self, link: Link, source: bytes) -> _BucketPlan:
         """Add the keys of `source` to the plan, and return their numbers and the first names."""
         bucket = self.new_name or source
         with self._open_reader(source) as reader:
@@ -139,13 +161,13 @@ class KeyRestore:
                 prefix = TableTarget(bucket, self.cluster).prefix_to_restore() if is_table else b""
                 self._plan.add_window(link, bucket, prefix, reader.records(), self.window)
         counts = self._plan.counts(bucket)
-        if any(counts[action] for action in _CHANGES) and link.document("KV.BUCKET", bucket).get("read_only"):
+        if any(counts[action] for action in _CHANGES) and link.call(ShowBucket(bucket)).read_only:
             raise CallerError(read_only_message(bucket))
         short_grace_s = None
         if self.window is not None:
-            state = link.document("KV.RESTORE", "BEGIN", 0, bucket)
+            state = link.call(BeginRestore(0, bucket))
             age_ms = 1000 * time.time() - self.window.start_ms
-            short_grace_s = state["grace_ms"] // 1000 if age_ms > state["grace_ms"] else None
+            short_grace_s = state.grace_ms // 1000 if age_ms > state.grace_ms else None
             if counts["undated"] and has_tombstones_since(self.backup, state, bucket, age_ms):
                 del counts["undated"]
         examples = {
@@ -153,42 +175,39 @@ class KeyRestore:
             for action in _CHANGES
         }
         reported: tuple[Action, ...] = (*_CHANGES, "undated", "gone_later", "in_backup", "other_ttl")
-        return {
-            "bucket": printable(bucket),
-            **{action: counts[action] for action in reported},
-            "examples": examples,
-            "short_grace_s": short_grace_s,
-        }
+        return _BucketPlan(
+            printable(bucket), examples, short_grace_s, **{action: counts[action] for action in reported}
+        )
 
-    def _describe(self, plan: dict[str, Any]) -> Iterator[str]:
-        subject = f"bucket '{plan['bucket']}':"
+    def _describe(self, plan: _BucketPlan) -> Iterator[str]:
+        subject = f"bucket '{plan.bucket}':"
         when = f" last written {self.window}" if self.window else ""
-        if count := plan["overwrite"]:
+        if count := plan.overwrite:
             also = ", or with another TTL," if self.with_ttls else ""
             yield f"{subject} {keys_text(count)}{when}{also} will lose all writes since {self.backup.title}"
-        if count := plan["delete"]:
+        if count := plan.delete:
             yield f"{subject} {keys_text(count)}{when} will be deleted, being absent from {self.backup.title}"
-        if count := plan["in_backup"]:
+        if count := plan.in_backup:
             yield f"{subject} {keys_text(count)}{when} will not change, because the backup has the same write"
-        if count := plan["other_ttl"]:
+        if count := plan.other_ttl:
             yield (
                 f"{subject} {keys_text(count)} got another TTL, expired early or were evicted since the backup, at an "
                 "unknown time. To restore them too, add --with-ttls"
             )
-        if plan["gone_later"]:
+        if plan.gone_later:
             yield (
-                f"{subject} {plan['gone_later']} keys were deleted or found expired after TO, and stay deleted. "
+                f"{subject} {plan.gone_later} keys were deleted or found expired after TO, and stay deleted. "
                 "If they had a wrong TTL, run the command again with a later TO, or use --key"
             )
-        if plan["short_grace_s"] is not None:
-            effect = "" if plan["undated"] else ". No key of the backup is affected so far"
+        if plan.short_grace_s is not None:
+            effect = "" if plan.undated else ". No key of the backup is affected so far"
             yield (
-                f"{subject} its `grace` of {duration_text(plan['short_grace_s'])} does not reach back to FROM. Nodes "
+                f"{subject} its `grace` of {duration_text(plan.short_grace_s)} does not reach back to FROM. Nodes "
                 f"forget older deletes, which this restore then cannot undo{effect}"
             )
-        if plan["undated"]:
+        if plan.undated:
             yield (
-                f"{subject} {plan['undated']} keys stay deleted, because the time of their deletion is unknown, as "
+                f"{subject} {plan.undated} keys stay deleted, because the time of their deletion is unknown, as "
                 "after a flush or after `grace`. Use `quorate bucket rollback`, --key or --replace"
             )
 
@@ -220,17 +239,14 @@ class KeyRestore:
 
     def _commands(self, bucket: bytes, staged: int, others: OtherRegions | None) -> _Commands:
         for action in reversed(_CHANGES):  # Deletes come first, to make room in a full bucket.
-            head = [b"DELETE", bucket] if action == "delete" else [b"COPY", bucket, b"%d" % staged]
             for batch in in_batches(self._plan.keys(bucket, action)):
                 newer = others.written_later(dict(batch)) if others else set()
                 for key in newer:
                     self._note_outcome(bucket, key, "written_since")
-                pairs = [
-                    (key, b"%d" % written if self.window else b"ANY") for key, written in batch if key not in newer
-                ]
-                payload = encode(b"KV.RESTORE", *head, *chain.from_iterable(pairs))
+                pairs = [(key, written if self.window else None) for key, written in batch if key not in newer]
+                call = DeleteKeys(bucket, pairs) if action == "delete" else CopyKeys(bucket, staged, pairs)
                 slot = slot_of_name(canonical_name(bucket, batch[0][0]))
-                yield Command("KV.RESTORE", payload, list, Safety.ONCE, slot), [key for key, _ in pairs]
+                yield Command("KV.RESTORE", encode(*call.words()), list, Safety.ONCE, slot), [key for key, _ in pairs]
 
     def _note_outcome(self, bucket: bytes, key: bytes, outcome: str) -> None:
         self._outcomes[outcome] += 1
@@ -257,25 +273,26 @@ class KeyRestore:
 @contextmanager
 def _staged_epoch(link: Link, bucket: bytes) -> Iterator[int]:
     # FORCE is safe, because this epoch never becomes live.
-    staged = link.document("KV.SWAP", "STAGE", bucket, "FORCE", write=True)["staged"]
+    staged = link.call(StageEpoch(bucket, force=True)).staged or 0
     try:
         yield staged
     finally:
         with suppress(QuorateError):  # If this fails, the next load drops the epoch.
-            link.document("KV.SWAP", "CANCEL", bucket, staged, write=True)
+            link.call(CancelEpoch(bucket, staged))
 
 
-def _print_plan(title: str, document: dict[str, Any]) -> None:
-    for plan in document["buckets"]:
-        for action, names in plan["examples"].items():
-            shown = ", ".join(names + ["…"] * (plan[action] > len(names)))
-            click.echo(f"{plan['bucket']}: would {action} {keys_text(plan[action])}{shown and ': '}{shown}")
+def _print_plan(title: str, plans: Iterable[_BucketPlan]) -> None:
+    for plan in plans:
+        for action, count in zip(_CHANGES, (plan.overwrite, plan.recreate, plan.delete), strict=True):
+            names = plan.examples[action]
+            shown = ", ".join(names + ["…"] * (count > len(names)))
+            click.echo(f"{plan.bucket}: would {action} {keys_text(count)}{shown and ': '}{shown}")
     click.echo(f"dry run with {title}: nothing was changed")
 
 
-def _print_result(title: str, document: dict[str, Any]) -> None:
-    click.echo(f"restored {document['keys']} keys of {title} in {document['seconds']} s")
-    if document["deleted"]:
-        click.echo(f"deleted {document['deleted']} keys that the backup lacks")
-    if document["written_since"]:
-        click.echo(f"{document['written_since']} keys were written during the restore, and keep those values")
+def _print_result(title: str, document: _Result) -> None:
+    click.echo(f"restored {document.keys} keys of {title} in {document.seconds} s")
+    if document.deleted:
+        click.echo(f"deleted {document.deleted} keys that the backup lacks")
+    if document.written_since:
+        click.echo(f"{document.written_since} keys were written during the restore, and keep those values")

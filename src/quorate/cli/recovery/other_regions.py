@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Any
 
 from quorate.base.errors import Unavailable
 from quorate.base.plain_text import printable
@@ -17,6 +16,8 @@ from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.recovery.key_plan import fetch_times
 from quorate.cli.recovery.write_hold import writes_held
+from quorate.interface.calls.buckets import ShowBucket
+from quorate.interface.calls.reports import ShowRing
 from quorate.metadata.placement.regions import format_region, regions_storing
 
 
@@ -26,15 +27,15 @@ class OtherRegions:
     def __init__(self, cluster: Cluster, link: Link, bucket: bytes) -> None:
         self._cluster = cluster
         self._bucket = bucket
-        properties = link.document("KV.BUCKET", bucket)
-        members = link.document("KV.RING")["members"]
-        sizes = Counter(map(_region_of, members))
-        named = properties["regions"].split(",") if properties.get("regions") else ()
-        bits = sum(1 << place for place, name in enumerate(sizes) if name in named)
-        storing = regions_storing(sizes, list(sizes), properties["n"], bits)
-        near = [_region_of(one) for one in members if one["client_address"] in cluster.node.split(",")]
+        properties = link.call(ShowBucket(bucket))
+        members = link.call(ShowRing()).members
+        sizes = Counter(one.region for one in members)
+
+        bits = sum(1 << place for place, name in enumerate(sizes) if name in properties.region_names)
+        storing = regions_storing(sizes, list(sizes), properties.n, bits)
+        near = [one.region for one in members if one.client_address in cluster.node.split(",")]
         storing.sort(key=lambda name: name not in near)
-        self.names = [] if properties["conflicts"] == "none" else storing[1:]
+        self.names = [] if properties.conflicts == "none" else storing[1:]
         self.home = storing[0] if self.names else None
         """The region in which the restore must write, or None for any."""
         self._links: list[Link] = []
@@ -49,14 +50,14 @@ class OtherRegions:
         """Raises `Unavailable` if a member of the other regions does not answer."""
         with ExitStack() as stack:
             if self.names:
-                members = [one for one in routed_members(self._cluster) if _region_of(one) in self.names]
+                members = [one for one in routed_members(self._cluster) if one.region in self.names]
                 try:
                     stack.enter_context(writes_held(members, self._cluster, [self._bucket]))
                 except Unavailable as error:
                     raise Unavailable(
                         f"another region may have newer writes, so its nodes must answer: {error}"
                     ) from None
-                routes = {_region_of(one): self._cluster.at(one) for one in members}
+                routes = {one.region: self._cluster.at(one) for one in members}
                 self._links = [stack.enter_context(one.link()) for one in routes.values()]
             yield
 
@@ -64,7 +65,3 @@ class OtherRegions:
         """Return the keys that have a later write in another region. Call it within `writes_refused`."""
         found = (one for link in self._links for one in fetch_times(link, self._bucket, times))
         return {key for key, _, written in found if written > times[key]}
-
-
-def _region_of(member: dict[str, Any]) -> str:
-    return str(member.get("region", ""))

@@ -11,17 +11,16 @@ Feature level 2 wrote no traces, so all its `conflicts=none` buckets count as ha
 from __future__ import annotations
 
 import datetime
-import math
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import FIRST_LEVEL, MIGRATING_LEVEL
 from quorate.base.plain_text import printable
 from quorate.cli.output.tables import show_message
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.backups import ID_FORMAT
+from quorate.interface.calls.restores import RestoreTarget
 from quorate.interface.merged_backups import Source
 from quorate.interface.partial_transactions import format_bucket_list
 from quorate.metadata.bucket_epochs import inherited_value, prefix_lengths
@@ -38,16 +37,14 @@ NAMES_SHOWN_MAX: Final = 20
 class SkippedBuckets:
     """Decides which buckets `restore --merge` must skip, and counts the skipped keys.
 
-    `state` is a node's reply to `KV.RESTORE BEGIN`. `resumes` is true if the merge continues an interrupted restore.
+    `state` is None unless the restore merges. `resumes` is true if the merge continues an interrupted restore.
     """
 
-    def __init__(self, backed_up: ClusterMetadata, state: dict[str, Any], resumes: bool) -> None:
+    def __init__(self, backed_up: ClusterMetadata, state: RestoreTarget | None, resumes: bool) -> None:
         self._backed_up_epochs = backed_up.bucket_epochs
-        self._read_only_buckets = set(state.get("read_only", ()))
-        compares = state.get("cluster_id") == backed_up.ring.cluster_id and not resumes
-        self._live_epochs_by_bucket = (
-            {bytes.fromhex(name): live for name, live in state["live"].items()} if compares else {}
-        )
+        self._read_only_buckets = set(state.read_only if state else ())
+        live = state.live if state and state.cluster_id == backed_up.ring.cluster_id and not resumes else {}
+        self._live_epochs_by_bucket = {bytes.fromhex(name): epoch for name, epoch in live.items()}
         self._prefix_lengths = prefix_lengths(self._live_epochs_by_bucket)
         self.outlived: set[bytes] = set()
         """The buckets whose `grace` is shorter than the backup's age."""
@@ -97,7 +94,7 @@ class SkippedBuckets:
             show_message(f"{self.keys} keys were left out. {advice}", err=True)
 
 
-def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: bytes) -> None:
+def check_no_bucket_is_revived(backup: Backup, state: RestoreTarget, bucket: bytes) -> None:
     """Raise `CallerError` if a resumed restore would load a bucket that was deleted or replaced after the backup.
 
     The bucket cannot simply be skipped: the interrupted restore may have started after the delete, and would then
@@ -107,8 +104,8 @@ def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: by
     left_out = SkippedBuckets(backed_up, state, resumes=False)
     names = {bucket} if bucket else backup.buckets
     if len(names) >= BUCKETS_LISTED_MAX:  # The backup's list of buckets was truncated, so it may have others.
-        names = {*names, *backed_up.bucket_epochs.buckets, *map(bytes.fromhex, state.get("live", ()))}
-    read_only = state.get("read_only", ())
+        names = {*names, *backed_up.bucket_epochs.buckets, *map(bytes.fromhex, state.live)}
+    read_only = state.read_only
     if found := [name or b"*" for name in sorted(names) if left_out.is_replaced(name) and name.hex() not in read_only]:
         raise CallerError(
             f"nothing was restored: deleted keys would return to {format_bucket_list(found)}, deleted or replaced "
@@ -118,7 +115,7 @@ def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: by
 
 
 def check_tombstones_are_kept(
-    backup: Backup, states: Sequence[dict[str, Any]], same_name: bool, now_s: float, has_keys: Callable[[], bool]
+    backup: Backup, states: Sequence[RestoreTarget], same_name: bool, now_s: float, has_keys: Callable[[], bool]
 ) -> set[bytes]:
     """Raise `CallerError` if the target may have collected the tombstones of deletes made after the backup. If that
     concerns only some buckets, whose `grace` is shorter, return those for the merge to leave out.
@@ -139,7 +136,7 @@ def check_tombstones_are_kept(
         risk = f"{backup.title} is older than `grace` ({grace_s} s), so keys that were deleted since may return"
     else:
         return set()
-    if not (is_own or (any(one.get("collected_ms", 0) > 1000 * _began_s(backup) for one in states) and has_keys())):
+    if not (is_own or (any(one.collected_ms > 1000 * _began_s(backup) for one in states) and has_keys())):
         show_message(risk, err=True)
         return set()
     if not may_skip:
@@ -148,7 +145,7 @@ def check_tombstones_are_kept(
 
 
 def report_revived_buckets(
-    backup: Backup, state: dict[str, Any], loaded: Sequence[bytes], now_s: float, is_empty: Callable[[bytes], bool]
+    backup: Backup, state: RestoreTarget, loaded: Sequence[bytes], now_s: float, is_empty: Callable[[bytes], bool]
 ) -> None:
     """Name each of the `loaded` buckets that `--accept-revived-keys` may revive, in whole or in part."""
     replaced = SkippedBuckets(backup.newest.cluster(), state, resumes=False)
@@ -167,24 +164,23 @@ def report_revived_buckets(
         show_message(f"warning: bucket {printable(bucket)}: {risk}", err=True)
 
 
-def has_tombstones_since(backup: Backup, state: dict[str, Any], bucket: bytes, age_ms: float) -> bool:
+def has_tombstones_since(backup: Backup, state: RestoreTarget, bucket: bytes, age_ms: float) -> bool:
     """True if each backed-up key of `bucket` that was deleted in the last `age_ms` still has a tombstone."""
-    if not _is_same_cluster(backup, state) or _has_forgotten_buckets(backup, state) or age_ms > state["grace_ms"]:
+    if not _is_same_cluster(backup, state) or _has_forgotten_buckets(backup, state) or age_ms > state.grace_ms:
         return False
     return not SkippedBuckets(backup.newest.cluster(), state, resumes=False).is_replaced(bucket)
 
 
-def _graces_ms(state: dict[str, Any]) -> dict[bytes, float]:
-    """The `grace` of `DEFAULTS`, and of the buckets with their own. Nodes before 0.14 report only the shortest."""
-    found = state.get("graces_ms") or {"": state.get("grace_ms", math.inf)}
-    return {bytes.fromhex(name): grace_ms for name, grace_ms in found.items()}
+def _graces_ms(state: RestoreTarget) -> dict[bytes, int]:
+    """The `grace` of `DEFAULTS`, and of the buckets with their own."""
+    return {bytes.fromhex(name): grace_ms for name, grace_ms in state.graces_ms.items()}
 
 
-def _outlived_graces_s(backup: Backup, state: dict[str, Any], now_s: float) -> dict[bytes, int]:
+def _outlived_graces_s(backup: Backup, state: RestoreTarget, now_s: float) -> dict[bytes, int]:
     """The `grace` of each bucket for which the backup is too old. `DEFAULTS` stands for all that inherit theirs."""
     is_truncated = len(backup.buckets) >= BUCKETS_LISTED_MAX
     return {
-        name: int(grace_ms // 1000)
+        name: grace_ms // 1000
         for name, grace_ms in _graces_ms(state).items()
         if 1000 * (now_s - _began_s(backup)) > grace_ms and (name == DEFAULTS or name in backup.buckets or is_truncated)
     }
@@ -194,12 +190,12 @@ def _began_s(backup: Backup) -> float:
     return datetime.datetime.strptime(backup.id, ID_FORMAT).replace(tzinfo=datetime.UTC).timestamp()
 
 
-def _is_same_cluster(backup: Backup, state: dict[str, Any]) -> bool:
-    return state.get("cluster_id") == backup.newest.cluster().ring.cluster_id
+def _is_same_cluster(backup: Backup, state: RestoreTarget) -> bool:
+    return state.cluster_id == backup.newest.cluster().ring.cluster_id
 
 
-def _has_forgotten_buckets(backup: Backup, state: dict[str, Any]) -> bool:
-    return bool(state.get("freed", 0) > backup.newest.cluster().ring.version)
+def _has_forgotten_buckets(backup: Backup, state: RestoreTarget) -> bool:
+    return state.freed > backup.newest.cluster().ring.version
 
 
 class MergeSources:
@@ -207,12 +203,10 @@ class MergeSources:
     come from a `conflicts=none` bucket, and whether they come from this cluster. `states` are the nodes' replies to
     `KV.RESTORE BEGIN`."""
 
-    def __init__(self, backup: Backup, states: Sequence[dict[str, Any]]) -> None:
+    def __init__(self, backup: Backup, states: Sequence[RestoreTarget]) -> None:
         self._backed_up_metadata = backup.newest.cluster()
         self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
-        self._is_same_cluster = any(
-            state.get("cluster_id") == self._backed_up_metadata.ring.cluster_id for state in states
-        )
+        self._is_same_cluster = any(state.cluster_id == self._backed_up_metadata.ring.cluster_id for state in states)
         self._needs_merge_checks = bool(states)
 
     def had_registers(self, bucket: bytes) -> bool:
@@ -298,14 +292,8 @@ def half_applied_error(buckets: Sequence[bytes], reason: str, way_out: str) -> C
     )
 
 
-def check_feature_level(backup: Backup, status: dict[str, Any]) -> None:
+def check_feature_level(backup: Backup, level: int) -> None:
     """Raise `CallerError` if the cluster's feature level is too low for `backup`."""
-    level = int(status.get("feature_level", FIRST_LEVEL))
-    if level < MIGRATING_LEVEL:
-        raise CallerError(
-            f"the cluster has feature level {level}, and this version restores into level {MIGRATING_LEVEL} "
-            "or above. Upgrade the cluster, or restore with the version that its nodes run"
-        )
     if level < backup.feature_level:
         raise CallerError(
             f"{backup.title} needs feature level {backup.feature_level}, and the cluster has "

@@ -10,6 +10,7 @@ from typing import Final
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Cluster
 from quorate.cli.output.jobs import local_job
+from quorate.interface.calls.restores import NoteRestoreProgress
 from quorate.server.backups.parts import Backup
 
 PUBLISH_INTERVAL_S: Final = 1.0
@@ -23,8 +24,8 @@ def restore_progress(backup: Backup, total: int, cluster: Cluster) -> Iterator[C
 
     def publish() -> None:
         while not ended.wait(PUBLISH_INTERVAL_S):
-            with suppress(QuorateError):  # The node may be restarting, or run an older release.
-                cluster.document("KV.RESTORE", "PROGRESS", backup.id, done, total)
+            with suppress(QuorateError):  # The node may be restarting.
+                cluster.call(NoteRestoreProgress(backup.id, done, total))
 
     def update(records: int) -> None:
         nonlocal done

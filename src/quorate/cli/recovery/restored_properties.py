@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 import secrets
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, get_args
+from typing import Final, get_args
 
 import click
 from msgspec import UNSET
@@ -22,13 +22,23 @@ from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable, quote_operands
-from quorate.cli.access.user import set_user
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.data.bucket import property_texts, send_bucket_change
 from quorate.cli.membership.transfers import watch_plan
 from quorate.cli.output.tables import show_message
-from quorate.dynamo.ring.buckets import DEFAULTS, EMPTY_SETTINGS, PROPERTIES, BucketSettings, BucketTable, RestoreGroup
+from quorate.dynamo.ring.buckets import (
+    DEFAULTS,
+    EMPTY_SETTINGS,
+    PROPERTIES,
+    BucketProperties,
+    BucketSettings,
+    BucketTable,
+    RestoreGroup,
+)
+from quorate.interface.calls.access import ListUsers, SetUser
+from quorate.interface.calls.buckets import CreateIndex, EnableFeed, ListBuckets, ShowBucket, ShowDefaults
+from quorate.interface.calls.members import ShowTransfers
 from quorate.metadata.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
 from quorate.values.indexes.declarations import IndexTable
 
@@ -55,7 +65,8 @@ def restore_properties(
     reported and skipped. If the restore `replaces` the keys, it returns the settings for `set_after_swap`, and raises
     `CallerError` before any change if the current keys would be converted.
     """
-    defaults = {"read_lease": False, **link.ask_any_member("KV.DEFAULTS")}  # The reply omits an unset `read_lease`.
+    defaults = link.ask_any_member(ShowDefaults())
+    defaults = replace(defaults, read_lease=bool(defaults.read_lease))
     wanted = {DEFAULTS: table.defaults, **table.buckets}
     if source:
         wanted = {target: _effective_settings(table, source, defaults) if empty else table.settings(source)}
@@ -63,7 +74,7 @@ def restore_properties(
         wanted[DEFAULTS] = _effective_settings(table, DEFAULTS, defaults)
     elif _effective_settings(replace(table, buckets={}), b"any", defaults) != EMPTY_SETTINGS:
         wanted.update({bucket: _effective_settings(table, bucket, defaults) for bucket in new})
-    present = link.ask_any_member("KV.BUCKETS")
+    present = link.ask_any_member(ListBuckets())
     if not empty:
         present[""] = defaults
     unset = {bucket: one for bucket, one in wanted.items() if bucket.decode(errors="replace") not in present}
@@ -83,22 +94,20 @@ def restore_properties(
     return later
 
 
-def _defer_properties(
-    in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any]
-) -> dict[bytes, BucketSettings]:
+def _defer_properties(in_use: Mapping[bytes, BucketSettings], present: BucketProperties) -> dict[bytes, BucketSettings]:
     """Return the settings to apply only after the swap, because they would expire or evict the current keys.
 
     Raises `CallerError` for a change of `conflicts` that would drop siblings, or break the isolation of transactions.
     """
     for bucket, settings in in_use.items():
-        if present["conflicts"] != "lww" and settings.conflicts not in (None, present["conflicts"]):
+        if present.conflicts != "lww" and settings.conflicts not in (None, present.conflicts):
             name = bucket.decode(errors="replace")
             raise CallerError(
-                f"nothing was restored: bucket {printable(name)} has keys with conflicts={present['conflicts']}, and a "
+                f"nothing was restored: bucket {printable(name)} has keys with conflicts={present.conflicts}, and a "
                 "rollback could not undo their conversion. Convert them first, or set the present value to keep it: "
                 + printable(f"quorate bucket set {quote_operands(name)} conflicts={settings.conflicts}")
             )
-    ends_s = present["ttl"] or math.inf
+    ends_s = present.ttl or math.inf
     later = {
         bucket: BucketSettings(ttl=one.ttl if one.ttl and one.ttl < ends_s else None, max_size=one.max_size)
         for bucket, one in in_use.items()
@@ -120,40 +129,40 @@ def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster:
         if settings.read_only and source in (b"", bucket):
             with ClusterLink(*cluster) as link:
                 if applies:
-                    send_bucket_change(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
-                elif not link.ask_any_member("KV.BUCKET", target or bucket).get("read_only"):
+                    send_bucket_change(link, target or bucket, {"read_only": "true"}, patient=True)
+                elif not link.ask_any_member(ShowBucket(target or bucket)).read_only:
                     show_message(f"bucket {printable(target or bucket)}: read_only=true was not set", err=True)
 
 
-def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:
+def _affects_keys(settings: BucketSettings, present: BucketProperties) -> bool:
     names = [name for name, one in PROPERTIES.items() if one.affects_stored_keys]
-    return any(getattr(settings, name) not in (None, present.get(name)) for name in names)
+    return any(getattr(settings, name) not in (None, getattr(present, name)) for name in names)
 
 
-def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
+def _effective_settings(table: BucketTable, bucket: bytes, defaults: BucketProperties) -> BucketSettings:
     """Return the settings that give `bucket` its backed-up properties in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)
-    names = [name for name in _GROUPS["behaviour"] if getattr(had, name) not in (UNSET, defaults.get(name))]
+    names = [name for name in _GROUPS["behaviour"] if getattr(had, name) not in (UNSET, getattr(defaults, name))]
     if table.defaults.durability is None:
         names = [name for name in names if name != "durability"]
     # With `conflicts=none`, `strict` is implied and cannot be set.
-    if had.uses_consensus or defaults["conflicts"] == "none":
+    if had.uses_consensus or defaults.conflicts == "none":
         names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.uses_consensus)
     changes = {name: getattr(had, name) for name in names}
-    if had.grace and settings.own_grace is None and had.grace != defaults.get("grace"):
-        changes["grace"] = had.grace
+    if had.grace and settings.own_grace is None and had.grace != defaults.grace:
+        changes.update(grace=had.grace)
     # A quorum that followed the number of hosts in the old cluster should follow it in the new one too.
     inherited = [] if settings.n is not None else ["n"] if had.uses_consensus else _GROUPS["quorum"]
     chosen = {name: getattr(table.defaults, name) for name in inherited if getattr(settings, name) is None}
-    if any(value not in (None, defaults[name]) for name, value in chosen.items()):
+    if any(value not in (None, getattr(defaults, name)) for name, value in chosen.items()):
         changes.update(chosen)
     return replace(settings, **changes)
 
 
-def _report_kept_properties(name: str, present: Mapping[str, Any], settings: BucketSettings) -> None:
-    here = property_texts({"placement": "spread", **present})
+def _report_kept_properties(name: str, present: BucketProperties, settings: BucketSettings) -> None:
+    here = [*property_texts(present), *([] if present.placement else ["placement=spread"])]
     names = [name for name, one in PROPERTIES.items() if one.restore_group]
-    others = " ".join(text for text in _format_properties(settings, names) if text not in here)
+    others = " ".join(text for text in property_texts(settings, names) if text not in here)
     if others:
         command = f"quorate bucket set {quote_operands(name) if name else '--defaults'} {others}"
         show_message(
@@ -163,16 +172,15 @@ def _report_kept_properties(name: str, present: Mapping[str, Any], settings: Buc
 
 
 def _set_properties(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
-    command: list[bytes | str] = ["KV.BUCKET", bucket] if bucket else ["KV.DEFAULTS"]
     title = _bucket_title(bucket.decode(errors="replace"))
     for names in _GROUPS.values():
-        texts = _format_properties(settings, names)
+        texts = property_texts(settings, names)
         if not texts:
             continue
         try:
-            document = send_bucket_change(link, [*command, *texts], patient=True)
-            if "becomes" in document:
-                watch_plan(link, link.ask_any_member("KV.TRANSFERS"))
+            document = send_bucket_change(link, bucket, dict(text.split("=", 1) for text in texts), patient=True)
+            if document.becomes:
+                watch_plan(link, link.ask_any_member(ShowTransfers()))
             if report:
                 show_message(f"{printable(title)}: {' '.join(texts)} was set, as in the backup", err=True)
         except CallerError as error:
@@ -183,13 +191,9 @@ def _bucket_title(name: str) -> str:
     return f"bucket {name}" if name else "the defaults"
 
 
-def _format_properties(settings: BucketSettings, names: Iterable[str]) -> list[str]:
-    return property_texts({name: getattr(settings, name) for name in names})
-
-
 def restore_users(users: Users, link: Link) -> list[str]:
     """Add those of `users` that the cluster lacks, and return their names."""
-    present = link.document("KV.USERS")
+    present = link.call(ListUsers())
     added = sorted(name for name in users if name not in present)
     for name in added:
         user = users[name]
@@ -197,7 +201,7 @@ def restore_users(users: Users, link: Link) -> list[str]:
         change = UserChange(user.read, user.write, user.admin, flush=flush, monitor=monitor)
         unusable = PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
         for password in user.passwords or [unusable]:
-            set_user(link, name, change, password)
+            link.call(SetUser(name, change, password))
         if not user.passwords:
             show_message(f"user {name}: this backup has no passwords. Run `quorate user password {name}`", err=True)
     return added
@@ -215,9 +219,9 @@ def restore_indexes(table: IndexTable, source: bytes, target: bytes, cluster: Cl
             try:
                 with cluster.link() as link:
                     if index.is_feed:
-                        link.command("KV.FEED", "ON", target or bucket)
+                        link.call(EnableFeed(target or bucket))
                     else:
-                        link.command("KV.INDEX", "CREATE", target or bucket, index.name, index.field, index.type)
+                        link.call(CreateIndex(target or bucket, index.name, index.field, index.type))
             except CallerError as error:
                 name = printable(target or bucket)
                 click.echo(printable(f"bucket {name}: '{index.name}' was not created: {error}"), err=True)

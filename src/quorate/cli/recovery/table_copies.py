@@ -11,6 +11,7 @@ from quorate.cli.connections.link import Cluster
 from quorate.cli.output.tables import show_message
 from quorate.cli.recovery.key_plan import live_keys
 from quorate.data.tables.table import Table
+from quorate.interface.calls.buckets import ShowBucket
 from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
@@ -20,7 +21,7 @@ def warn_if_copy_expires(backup: Backup, source: bytes, target: bytes, cluster: 
     if not target.startswith(BUCKET_PREFIX) or not (attribute := _ttl_attribute(backup, source)):
         return
     with cluster.link() as link:
-        if link.document("KV.BUCKET", target).get("read_only"):
+        if link.call(ShowBucket(target)).read_only:
             return
     show_message(
         f"warning: the copy has the table's TTL on '{attribute}', so it deletes expired items, also those "

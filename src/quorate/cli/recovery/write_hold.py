@@ -6,11 +6,14 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from typing import Final
 
 from quorate.base.errors import CallerError, QuorateError
+from quorate.base.members import Member
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.output.tables import show_message
+from quorate.interface.calls.buckets import ListBuckets, ShowDefaults
+from quorate.interface.calls.restores import HoldWrites
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 
@@ -24,12 +27,12 @@ HELD_BUCKETS_MAX: Final = 32
 
 def fetch_conflict_modes(backup: Backup, target: bytes, link: Link) -> dict[bytes, str]:
     """Return the current `conflicts` of each bucket that a merge loads. The empty name stands for all other buckets."""
-    configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
+    configured, defaults = link.call(ListBuckets()), link.call(ShowDefaults())
     names = [target] if target else sorted(backup.buckets)
     # The backup's list of buckets was truncated, so add the empty name, which stands for the rest.
     if len(names) >= BUCKETS_LISTED_MAX:
         names = [b"", *(name.encode() for name in configured), *backup.newest.cluster().buckets.buckets]
-    return {name: configured.get(name.decode(errors="replace"), defaults)["conflicts"] for name in names}
+    return {name: configured.get(name.decode(errors="replace"), defaults).conflicts for name in names}
 
 
 def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes], bool]) -> list[bytes]:
@@ -43,16 +46,16 @@ def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes]
 
 
 @contextmanager
-def writes_held(members: list[dict[str, Any]], cluster: Cluster, buckets: Sequence[bytes]) -> Iterator[None]:
+def writes_held(members: list[Member], cluster: Cluster, buckets: Sequence[bytes]) -> Iterator[None]:
     """Have all members refuse writes to `buckets`; the empty name stands for all. Raises `Unavailable`."""
     done = threading.Event()
 
-    def hold(member: dict[str, Any], duration_ms: int) -> None:
+    def hold(member: Member, duration_ms: int) -> None:
         with cluster.at(member).link() as link:
             for bucket in buckets:
-                link.document("KV.RESTORE", "HOLD", duration_ms, *([bucket] if bucket else []))
+                link.call(HoldWrites(duration_ms, bucket))
 
-    def renew(member: dict[str, Any]) -> None:
+    def renew(member: Member) -> None:
         while not done.wait(_RENEW_INTERVAL_S):
             with suppress(QuorateError):
                 hold(member, _WRITE_HOLD_MS)
@@ -66,7 +69,7 @@ def writes_held(members: list[dict[str, Any]], cluster: Cluster, buckets: Sequen
                     hold(member, _WRITE_HOLD_MS)
                 except CallerError:
                     show_message(
-                        f"{member['name']} cannot hold back writes. Do not let clients write to it during the restore",
+                        f"{member.name} cannot hold back writes. Do not let clients write to it during the restore",
                         err=True,
                     )
                 else:

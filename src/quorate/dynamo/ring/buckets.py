@@ -371,20 +371,6 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """
         return max(self.r, self.n - self.w + 1) if 2 * self.w > self.n else self.r
 
-    def with_pending_change(self, after: BucketProperties) -> dict[str, Any]:
-        """Return these properties as a dict. If `after` differs from them, the key `becomes` shows the pending
-        values."""
-        document: dict[str, Any] = msgspec.to_builtins(self)
-        if after != self:
-            document["becomes"] = {"n": after.n, "r": after.r, "w": after.w}
-            if after.conflicts != self.conflicts:
-                document["becomes"]["conflicts"] = after.conflicts
-            if after.regions != self.regions:
-                document["becomes"]["regions"] = after.regions or ALL_REGIONS
-            if after.pinned_to != self.pinned_to:
-                document["becomes"]["placement"] = after.placement or "spread"
-        return document
-
 
 class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The properties that an operator has set for one bucket, or as defaults. None means that a property is not set."""

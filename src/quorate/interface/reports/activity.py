@@ -12,7 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.members import Member
-from quorate.interface.reports.usage import BucketUsage, UsageDocument, UsageTotals, UserUsage
+from quorate.interface.reports.reply import Admin
+from quorate.interface.reports.usage import BucketUsage, UsageTotals, UserUsage
 
 TOP_ENTRIES_MAX: Final = 32
 HISTORY_STEP_MS: Final = 5_000
@@ -64,7 +65,7 @@ class NodeLoad(msgspec.Struct, frozen=True):
     memory_bytes: int
 
 
-class TopDocument(msgspec.Struct, frozen=True):
+class TopDocument(Admin, frozen=True):
     """The busiest buckets and users, the hottest keys, the largest keys and the slowest commands."""
 
     hot_keys: list[HotKey]
@@ -133,19 +134,10 @@ class HistoryDocument(msgspec.Struct, frozen=True):
 
 
 class Activity(Protocol):
-    """Collects activity from all members. Each call replies once, and leaves out members that answer too late."""
-
-    def top(self, reply: Callable[[TopDocument], None]) -> None:
-        """Reply with the hottest keys, the largest keys and the slowest commands."""
-
-    def usage(self, reply: Callable[[UsageDocument], None]) -> None:
-        """Reply with the usage of buckets and users. Unlike `top`, this starts no search of the disks."""
+    """The source of the metrics of buckets and users."""
 
     def usage_totals(self, reply: Callable[[UsageTotals], None]) -> None:
         """Reply with this node's totals, and the cluster's sizes."""
-
-    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None:
-        """Reply with each node's figures and events since the Unix time `since_ms`."""
 
 
 def text_of(raw: bytes) -> str:

@@ -47,7 +47,7 @@ def _buckets_text(names: list[str]) -> str:
 def effects_on(status: ClusterDocument, reached: list[str], quorums: list[BucketQuorum]) -> list[NetworkEffect]:
     """Describe the requests to the first of the nodes `reached`."""
     region = next((one.region for one in status.members if [one.name] == reached[:1]), "")
-    deciding = next((one["region"] for one in status.regions if one.get("deciding")), region)
+    deciding = next((one.region for one in status.regions or () if one.deciding), region)
     buckets: dict[_Verdict, list[str]] = {}
     for quorum in quorums:
         members = [one for one in status.members if one.region == (deciding if quorum.consensus else region)]

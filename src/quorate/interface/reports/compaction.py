@@ -15,7 +15,7 @@ If a compaction frees little after one of these signs, the threshold for the nex
 
 from __future__ import annotations
 
-from typing import Any, Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -126,13 +126,3 @@ class CompactionPolicy:
         if self._has_oversized_files and self._record_bytes is not None:
             self._overhead_bytes = max(0, usage.table_bytes - self._record_bytes)
         self._has_oversized_files = False
-
-
-class Compactions(Protocol):
-    """The interface through which `quorate compact` controls one node."""
-
-    def request(self) -> None:
-        """Begin to compact everything that is stored now, in the background."""
-
-    def progress(self) -> dict[str, Any]:
-        """The `state` of the last request (idle, compacting, done or failed), and its figures."""

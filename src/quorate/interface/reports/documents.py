@@ -1,20 +1,34 @@
 """The types of the documents in which a cluster reports on itself. The OpenAPI description is generated from them.
 
-Documents are passed on as the node made them, and a newer node may add fields. Readers must ignore unknown fields.
+A newer node may add fields. Readers must ignore unknown fields.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
+from operator import itemgetter
 from typing import Any, Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
+from msgspec.structs import asdict, replace
 
 from quorate.base.feature_level import FIRST_LEVEL
 from quorate.base.jobs import JobReport
 from quorate.base.members import Member
 from quorate.base.tasks import TaskReport
-from quorate.interface.reports.node_report import HomeHints, KeptHints, LinkReport, NodeReport, PeerHealth
+from quorate.interface.reports.buckets import QuorumDocument
+from quorate.interface.reports.node_report import (
+    HomeHints,
+    KeptHints,
+    LinkReport,
+    NodeReport,
+    PeerHealth,
+    RegionLag,
+    TransferFigures,
+)
+from quorate.interface.reports.reply import Admin
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.plans.risks import Risk
 from quorate.metadata.workers import named_hosts
@@ -46,7 +60,7 @@ class SpareStatus(msgspec.Struct, frozen=True):
     """The settings in which it differs from the members. Such a spare cannot be used, so it is `down`."""
 
 
-class AutoReplaceDocument(msgspec.Struct, frozen=True):
+class AutoReplaceDocument(Admin, frozen=True):
     """The setting of `quorate auto-replace`, and what it does next."""
 
     delay_s: int = 0
@@ -115,7 +129,19 @@ class NetworkDocument(msgspec.Struct, frozen=True):
     quorums: list[BucketQuorum] = []
 
 
-class ClusterDocument(msgspec.Struct, frozen=True):
+class RegionStatus(msgspec.Struct, frozen=True):
+    """A region, with its number of nodes, and how many of them are up."""
+
+    region: str
+    nodes: int
+    up: int
+    deciding: bool
+    behind: dict[str, RegionLag]
+    nodes_needed: int | UnsetType = UNSET
+    """Present if the region is too small to store the buckets with the defaults."""
+
+
+class ClusterDocument(Admin, frozen=True):
     """The cluster as one node sees it, with the report of every node that answers."""
 
     cluster_id: str
@@ -127,10 +153,8 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     """The feature level, which limits the data and message formats that nodes may use. Raise it with `quorate level
     raise` after an upgrade."""
     warnings: list[Risk] = []
-    regions: list[dict[str, Any]] = []
-    """One entry per region, if the cluster has several. Each has the `region`, its number of `nodes`, and how many are
-    `up`. `behind` gives its lag behind each other region: the `delay_ms` of a write, the number of undelivered `hints`,
-    and their age in seconds, `hints_s`."""
+    regions: list[RegionStatus] | UnsetType = UNSET
+    """Present if the cluster has several."""
     awaited: AwaitedMembers | None = None
     secret_rotating: bool = False
     links: list[LinkStatus] = []
@@ -139,6 +163,16 @@ class ClusterDocument(msgspec.Struct, frozen=True):
     network: NetworkDocument = msgspec.field(default_factory=NetworkDocument)
     is_local: bool = False
     """True if `quorate up` or `quorate.local()` runs the answering node."""
+
+    @cached_property
+    def document(self) -> dict[str, Any]:
+        """Passes on the reports as they came, because a newer node may have added fields."""
+        members = [msgspec.to_builtins(one) | {"report": one.report.document} for one in self.members]
+        return {**msgspec.to_builtins(replace(self, members=[])), "members": members}
+
+    @property
+    def jobs(self) -> list[NodeJob]:
+        return [NodeJob(**asdict(job), node=one.name) for one in self.members for job in one.report.jobs]
 
     @property
     def hosts(self) -> list[tuple[str, list[MemberStatus]]]:
@@ -159,7 +193,7 @@ class ClusterDocument(msgspec.Struct, frozen=True):
         return list(dict.fromkeys(short.values()))
 
 
-class RingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
+class RingDocument(Admin, frozen=True, omit_defaults=True):
     """The owner of each partition. `owners[p]` is the number of the member that owns partition p."""
 
     cluster_id: str
@@ -183,13 +217,33 @@ class MemberDocument(Member, frozen=True, kw_only=True):
     wire_version: int | None
 
 
-class MembersDocument(msgspec.Struct, frozen=True):
+class CandidateDocument(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A node that is waiting to join."""
+
+    name: str
+    id: str
+    host: str
+    zone: str
+    weight: int
+    peer_address: str
+    client_address: str
+    heard_s_ago: float
+    region: str = ""
+    spare: bool = False
+
+
+class FormerMember(msgspec.Struct, frozen=True):
+    number: int
+    id: str
+
+
+class MembersDocument(Admin, frozen=True):
     """The members of the cluster, the nodes that are waiting to join, and those that have left."""
 
     ring_version: int
     members: list[MemberDocument]
-    candidates: list[dict[str, Any]]
-    departed: list[dict[str, Any]]
+    candidates: list[CandidateDocument]
+    departed: list[FormerMember]
     deciding_region: str | msgspec.UnsetType = msgspec.UNSET
     """Set if the cluster has several regions."""
 
@@ -200,7 +254,34 @@ class NodeJob(JobReport, frozen=True):
     node: str
 
 
-class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
+class BucketChange(msgspec.Struct, frozen=True):
+    """A bucket whose replication changes. Null stands for the defaults."""
+
+    bucket: str | None
+    before: QuorumDocument
+    after: QuorumDocument
+
+
+class TransferWait(msgspec.Struct, frozen=True):
+    """Why a member has not received some partitions, such as "1-3 7"."""
+
+    partitions: str
+    members: list[str]
+    reason: str
+
+
+class MemberTransfer(TransferFigures, frozen=True, kw_only=True):
+    """The progress of one member."""
+
+    name: str
+    confirmed: int | None
+    """Its ring version."""
+    filled: bool | None
+    """True if it has received all its data, and null if it needs none."""
+    waits_for: list[TransferWait]
+
+
+class TransfersDocument(Admin, frozen=True):
     """The progress of the running change to the membership, or to buckets' n, r and w. `plan` is null if no change is
     running."""
 
@@ -212,8 +293,7 @@ class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     joining: list[str] = []
     leaving: list[str] = []
     stopped: list[str] = []
-    buckets: list[dict[str, Any]] = []
-    """The buckets whose n, r or w change: `bucket` (null for the defaults), `before` and `after`."""
+    buckets: list[BucketChange] = []
     waiting: list[str] = []
     blocked: list[str] = []
     """What prevents the change from finishing, and how to resolve it."""
@@ -222,15 +302,14 @@ class TransfersDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     operator acts."""
     losses: list[Loss] = []
     """Only in the reply to a forced removal of members: the buckets that lose data."""
-    members: list[dict[str, Any]] = []
-    """The progress of each member: `name`, `confirmed` (its ring version), `filled` (whether it has received all its
-    data; null if it needs none), `partitions`, `partitions_left`, `received_records`, `received_bytes`, `bytes_per_s`,
-    `seconds_left` (null if unknown) and `waits_for`."""
+    members: list[MemberTransfer] = []
     jobs: list[NodeJob] = []
     """The long jobs of all nodes, while a change is running."""
+    abort_reason: str | UnsetType = UNSET
+    """Present if the nodes have aborted the last change themselves."""
 
 
-class HintsDocument(msgspec.Struct, frozen=True):
+class HintsDocument(Admin, frozen=True):
     """The writes that nodes hold for replicas which could not be reached."""
 
     hints: int
@@ -241,7 +320,7 @@ class HintsDocument(msgspec.Struct, frozen=True):
     """The hints on all nodes added up, by the name of the member that they are for."""
 
 
-class TasksDocument(msgspec.Struct, frozen=True):
+class TasksDocument(Admin, frozen=True):
     """The background tasks of all nodes."""
 
     nodes: dict[str, list[TaskReport]]
@@ -296,7 +375,7 @@ class Freshness(msgspec.Struct, frozen=True):
     write_wait_ms: Wait
 
 
-class StalenessDocument(msgspec.Struct, frozen=True, omit_defaults=True):
+class StalenessDocument(Admin, frozen=True, omit_defaults=True):
     """An estimate of how soon reads see writes, from this node's measurements. If `ready` is false, `reason` says why,
     and the estimate is omitted."""
 
@@ -309,21 +388,63 @@ class StalenessDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     ready: bool
     reason: str
     replicas: int = 0
-    computed_s_ago: float = 0.0
+    computed_s_ago: float | UnsetType = UNSET
     trials: int = 0
     resolution: float = 0.0
     """The smallest fraction of stale reads that the measurements can detect. Read any fraction of fresh reads above `1
     - resolution` as "at least `1 - resolution`"."""
-    region: str = ""
+    region: str | UnsetType = UNSET
     """The answering node's region, if the cluster has several. The estimate covers only reads and writes within this
     region."""
-    regions: dict[str, dict[str, Any]] = {}
-    """How far each other region is behind, as in `ClusterDocument`."""
+    regions: dict[str, RegionLag] | UnsetType = UNSET
     times_ms: list[float] = []
     configurations: list[Freshness] = []
 
 
-class WhereDocument(msgspec.Struct, frozen=True):
+class SiblingCopy(msgspec.Struct, frozen=True):
+    """A value or tombstone in a stored record."""
+
+    dot: str
+    tombstone: bool
+    unix_ms: int
+    expiry_ms: int
+    content_type: str
+    value_bytes: int
+    preview: str | None
+    """The beginning of the value, or null if it is not live."""
+    writer: str = ""
+    short_dot: str = ""
+
+
+class CollectionCopy(msgspec.Struct, frozen=True):
+    """The elements of one type in a stored record. A counter has one for each node that has incremented it."""
+
+    type: str
+    count: int
+    unix_ms: int
+    expiry_ms: int
+    preview: str | None
+
+
+class KeyCopy(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a node holds of a key. The fields from `digest` on are present if it has a record."""
+
+    node: str
+    state: str
+    region: str | None = None
+    replica: str = msgspec.field(default="", name="for")
+    """The replica that a hint is for."""
+    lacks: list[str] | None = None
+    """The dots of the writes that another copy includes, and this replica does not."""
+    digest: str = ""
+    record_bytes: int = 0
+    clock: dict[str, int] | None = None
+    short_clock: str = ""
+    siblings: list[SiblingCopy] | None = None
+    cells: list[CollectionCopy] | None = None
+
+
+class WhereDocument(Admin, frozen=True):
     """The replicas of a key, and what each of them holds now."""
 
     bucket: str
@@ -332,31 +453,46 @@ class WhereDocument(msgspec.Struct, frozen=True):
     partition: int
     preference_list: list[str]
     fallbacks: list[str]
-    replicas: list[dict[str, Any]]
-    """Each replica's `node` and `state`, and the dots of the writes that it `lacks`. One with a record adds its
-    `digest`, `clock`, `short_clock`, `siblings` and `cells`. A sibling has its `dot`, `short_dot` and `writer`, and the
-    beginning of its value as `preview`."""
-    hints: list[dict[str, Any]] = []
-    """The key's hints, in the same form. `node` holds the hint `for` a replica."""
+    replicas: list[KeyCopy]
+    hints: list[KeyCopy] = []
     sides: list[list[str]] = []
     """The members that the answering node reaches. Further lists are other sides of a partition, if they were asked."""
     summary: str = ""
 
 
-class RepairDocument(msgspec.Struct, frozen=True):
-    """The progress of the last repair that was started on this node."""
+class NamedNode(msgspec.Struct, frozen=True):
+    name: str
+    id: str
 
-    state: str
+
+class Flow(msgspec.Struct, frozen=True):
+    """The number of partitions that one member would copy to another."""
+
+    source: str = msgspec.field(name="from")
+    target: str = msgspec.field(name="to")
+    partitions: int
 
 
-class PlanDocument(msgspec.Struct, frozen=True):
+class PlannedShare(msgspec.Struct, frozen=True):
+    """The partitions that a member owns and stores, and their size, before and after a plan."""
+
+    name: str
+    weight: int
+    owns_before: int
+    owns_after: int
+    copies_before: int
+    copies_after: int
+    bytes_before: int = 0
+    bytes_after: int = 0
+
+
+class PlanDocument(Admin, frozen=True, omit_defaults=True):
     """A preview of a membership change. To apply it, commit its `id`, which is valid only until the ring changes."""
 
     id: str
     kind: str
-    joining: list[dict[str, Any]]
-    """The names and ids of the nodes that would become members."""
-    leaving: list[dict[str, Any]]
+    joining: list[NamedNode]
+    leaving: list[NamedNode]
     ring_version: int
     partitions_moved: int
     """The number of partitions that get another owner."""
@@ -366,12 +502,10 @@ class PlanDocument(msgspec.Struct, frozen=True):
     """The number of partition replicas that would be copied to another node."""
     bytes: int
     """The estimated size of the data that would be copied."""
-    flows: list[dict[str, Any]]
-    """The transfers between members: `from`, `to` and the number of `partitions`."""
-    members: list[dict[str, Any]]
-    """Each member's `name` and `weight`, the partitions that it owns and stores, and its bytes, before and after."""
+    flows: list[Flow]
+    members: list[PlannedShare]
     warnings: list[str]
-    blocked: list[str] = []
+    blocked: list[str]
     """Why the change could not finish now, and what to do first."""
     consequences: list[str] = []
     """What happens to the data and the clients of a region that is added or removed, and where databases move."""
@@ -379,46 +513,28 @@ class PlanDocument(msgspec.Struct, frozen=True):
     """The buckets that would or might lose data, because members that store it are permanently down."""
     bytes_unknown: bool = False
     """True if `bytes` is 0 because the members cannot count their data now."""
+    n_before: int = 0
+    n_after: int = 0
+    """The default n, which follows the number of hosts."""
     layout_before: str = ""
     """A digest of where all keys are stored now."""
     layout_after: str = ""
     """The same digest after the change."""
 
 
-def jobs_in_reports(reports: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
-    """Extract each `NodeJob` from the nodes' reports, which are keyed by name."""
-    return [{**job, "node": node} for node, report in reports.items() for job in report.get("jobs", [])]
+def tasks_document(status: ClusterDocument) -> TasksDocument:
+    nodes = {one.name: one.report.tasks for one in status.members if one.report.has_answered}
+    missing = {one.name: one.report.reason for one in status.members if one.name not in nodes}
+    return TasksDocument(nodes, missing, status.jobs)
 
 
-def jobs_in_status(status: dict[str, Any]) -> list[dict[str, Any]]:
-    return jobs_in_reports({member["name"]: member["report"] for member in status["members"]})
-
-
-def tasks_document(status: dict[str, Any]) -> dict[str, Any]:
-    """Extract a `TasksDocument` from the document of `ClusterAdmin.status`."""
-    nodes, missing = {}, {}
-    for member in status["members"]:
-        name, report = member["name"], member["report"]
-        if "tasks" in report:
-            nodes[name] = report["tasks"]
-        elif "version" in report:
-            missing[name] = f"Quorate {report['version']} does not report tasks"
-        else:
-            missing[name] = report["reason"]
-    return {"nodes": nodes, "missing": missing, "jobs": jobs_in_status(status)}
-
-
-def hints_document(status: dict[str, Any]) -> dict[str, Any]:
-    """Extract a `HintsDocument` from the document of `ClusterAdmin.status`.
-
-    A node that did not answer appears as null, so that it is not mistaken for a node without hints.
-    """
-    nodes = {member["name"]: member["report"].get("hints") for member in status["members"]}
-    homes: dict[str, dict[str, int]] = {}
-    for kept in nodes.values():
-        for name, count in (kept["homes"] if kept else {}).items():
-            total = homes.setdefault(name, {"hints": 0, "bytes": 0})
-            total["hints"] += count["hints"]
-            total["bytes"] += count["bytes"]
-    in_all = {what: sum(total[what] for total in homes.values()) for what in ("hints", "bytes")}
-    return {**in_all, "nodes": nodes, "homes": dict(sorted(homes.items()))}
+def hints_document(status: ClusterDocument) -> HintsDocument:
+    """A node that did not answer appears as null, so that it is not mistaken for a node without hints."""
+    nodes = {one.name: one.report.hints if one.report.has_answered else None for one in status.members}
+    homes: dict[str, HomeHints] = {}
+    for name, count in sorted((home for one in nodes.values() if one for home in one.homes.items()), key=itemgetter(0)):
+        total = homes.get(name, HomeHints(0, 0))
+        homes[name] = HomeHints(total.hints + count.hints, total.bytes + count.bytes)
+    return HintsDocument(
+        sum(one.hints for one in homes.values()), sum(one.bytes for one in homes.values()), nodes, homes
+    )

@@ -8,41 +8,45 @@ form is `n1:2`, the second put of the key that n1 has coordinated. If a node app
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
+
+from msgspec.structs import replace
 
 from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
+from quorate.interface.reports.documents import KeyCopy, WhereDocument
 
 NO_ANSWER: Final = "no answer"
 _PRIMES_MAX: Final = 2
 
-Document = dict[str, Any]
 Clock = dict[str, int]
 """The number of puts of each actor, by its stored name."""
 
 
-def compare_copies(document: Document) -> Document:
+def compare_copies(document: WhereDocument) -> WhereDocument:
     """Return `document` with short dots and clocks, the writes that each replica lacks, and a summary."""
-    hints = document.get("hints", [])
     newest: Clock = {}
-    for copy in [*document["replicas"], *hints]:
+    for copy in [*document.replicas, *document.hints]:
         newest |= {actor: puts for actor, puts in _clock_of(copy).items() if puts > newest.get(actor, 0)}
     names = _short_names(newest)
-    replicas = [_with_short_forms(one, names) | _missing_writes(one, newest, names) for one in document["replicas"]]
-    hints = [_with_short_forms(one, names) for one in hints]
-    return document | {"replicas": replicas, "hints": hints, "summary": _summary(replicas, hints)}
+    replicas = [
+        replace(_with_short_forms(one, names), lacks=_missing_writes(one, newest, names)) for one in document.replicas
+    ]
+    hints = [_with_short_forms(one, names) for one in document.hints]
+    return replace(document, replicas=replicas, hints=hints, summary=_summary(replicas, hints))
 
 
-def join_sides(document: Document, other_sides: Iterable[Document]) -> Document:
+def join_sides(document: WhereDocument, other_sides: Iterable[WhereDocument]) -> WhereDocument:
     """Add what nodes on the other sides of a partition report about the same key."""
     for other in other_sides:
-        known = {name for side in document["sides"] for name in side}
-        side = [name for name in other.get("sides", [[]])[0] if name not in known]
-        found = {one["node"]: one for one in other["replicas"] if one["node"] in side}
-        document = document | {
-            "replicas": [found.get(one["node"], one) for one in document["replicas"]],
-            "hints": document["hints"] + [one for one in other.get("hints", []) if one["node"] in side],
-            "sides": [*document["sides"], side] if side else document["sides"],
-        }
+        known = {name for side in document.sides for name in side}
+        side = [name for name in other.sides[0] if name not in known]
+        found = {one.node: one for one in other.replicas if one.node in side}
+        document = replace(
+            document,
+            replicas=[found.get(one.node, one) for one in document.replicas],
+            hints=document.hints + [one for one in other.hints if one.node in side],
+            sides=[*document.sides, side] if side else document.sides,
+        )
     return compare_copies(document)
 
 
@@ -50,8 +54,8 @@ def _puts(counter: int) -> int:
     return -(-counter // COUNTERS_PER_PUT)
 
 
-def _clock_of(copy: Document) -> Clock:
-    return {actor: _puts(counter) for actor, counter in copy.get("clock", {}).items()}
+def _clock_of(copy: KeyCopy) -> Clock:
+    return {actor: _puts(counter) for actor, counter in (copy.clock or {}).items()}
 
 
 def _short_names(actors: Iterable[str]) -> dict[str, str]:
@@ -69,47 +73,47 @@ def _short_dots(clock: Clock, names: dict[str, str]) -> list[str]:
     return [f"{names[actor]}:{clock[actor]}" for actor in sorted(clock, key=names.__getitem__)]
 
 
-def _with_short_forms(copy: Document, names: dict[str, str]) -> Document:
-    if "clock" not in copy:
+def _with_short_forms(copy: KeyCopy, names: dict[str, str]) -> KeyCopy:
+    if copy.siblings is None:
         return copy
     siblings = []
-    for sibling in copy["siblings"]:
-        actor, _, counter = sibling["dot"].rpartition(":")
+    for sibling in copy.siblings:
+        actor, _, counter = sibling.dot.rpartition(":")
         short_dot = f"{names[actor]}:{_puts(int(counter))}"
-        siblings.append(sibling | {"writer": actor.rpartition("@")[0], "short_dot": short_dot})
-    return copy | {"siblings": siblings, "short_clock": "{" + " ".join(_short_dots(_clock_of(copy), names)) + "}"}
+        siblings.append(replace(sibling, writer=actor.rpartition("@")[0], short_dot=short_dot))
+    return replace(copy, siblings=siblings, short_clock="{" + " ".join(_short_dots(_clock_of(copy), names)) + "}")
 
 
-def _is_known(replica: Document) -> bool:
-    """True if the replica has reported its record, or that it has none."""
-    return "digest" in replica or replica["state"] in ("absent", "being filled")
-
-
-def _missing_writes(replica: Document, newest: Clock, names: dict[str, str]) -> Document:
+def _missing_writes(replica: KeyCopy, newest: Clock, names: dict[str, str]) -> list[str] | None:
     if not _is_known(replica):
-        return {}
+        return None
     own = _clock_of(replica)
-    return {"lacks": _short_dots({actor: puts for actor, puts in newest.items() if puts > own.get(actor, 0)}, names)}
+    return _short_dots({actor: puts for actor, puts in newest.items() if puts > own.get(actor, 0)}, names)
 
 
-def _summary(replicas: list[Document], hints: list[Document]) -> str:
+def _is_known(replica: KeyCopy) -> bool:
+    """True if the replica has reported its record, or that it has none."""
+    return bool(replica.digest) or replica.state in ("absent", "being filled")
+
+
+def _summary(replicas: list[KeyCopy], hints: list[KeyCopy]) -> str:
     known = [one for one in replicas if _is_known(one)]
-    unknown = ", ".join(one["node"] for one in replicas if not _is_known(one))
+    unknown = ", ".join(one.node for one in replicas if not _is_known(one))
     sentences = [_agreement(known, len(replicas)), f"The copy on {unknown} is unknown." if unknown else ""]
     if hints:
-        targets = ", ".join(sorted({one["for"] for one in hints}))
+        targets = ", ".join(sorted({one.replica for one in hints}))
         sentences.append(f"A hint waits for {targets}." if len(hints) == 1 else f"Hints wait for {targets}.")
     return " ".join(filter(None, sentences))
 
 
-def _agreement(known: list[Document], count: int) -> str:
-    digests = {one.get("digest") for one in known}
+def _agreement(known: list[KeyCopy], count: int) -> str:
+    digests = {one.digest for one in known}
     if not known:
         return "No replica answered."
     if len(digests) > 1:
         return "The replicas differ."
     if len(known) < count:
-        return f"Only {known[0]['node']} answered." if len(known) == 1 else "The replicas that answered agree."
-    if digests == {None}:
+        return f"Only {known[0].node} answered." if len(known) == 1 else "The replicas that answered agree."
+    if digests == {""}:
         return "No replica holds this key."
     return "The key has one replica." if count == 1 else f"All {count} replicas agree."

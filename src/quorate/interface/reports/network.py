@@ -14,9 +14,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, Final
+from typing import Final
 
-import msgspec
+from msgspec.structs import replace
 
 from quorate.base.plain_text import names_text
 from quorate.interface.reports.availability import effects_on
@@ -32,7 +32,6 @@ from quorate.interface.reports.node_report import PeerLink
 LOSSY_PACKETS_MIN: Final = 3
 LOSSY_SHARE_MIN: Final = 0.02
 
-Document = dict[str, Any]
 Pair = tuple[str, str]
 
 
@@ -43,17 +42,13 @@ def describe_network(
     return _Diagnosis(status, stopped).document(quorums)
 
 
-def join_sides(status: Document, other_sides: Iterable[Document], stopped: Collection[str] = ()) -> Document:
-    """Complete a `ClusterDocument` with the reports that nodes on the other sides of a partition have collected."""
-    # Only the report of a node that has answered has a name.
-    found = {one["name"]: one["report"] for side in other_sides for one in side["members"] if "name" in one["report"]}
-    members = [
-        one if "name" in one["report"] else one | {"report": found.get(one["name"], one["report"])}
-        for one in status["members"]
-    ]
-    joined = msgspec.convert(status | {"members": members}, ClusterDocument)
-    network = describe_network(joined, joined.network.quorums, stopped)
-    return status | {"members": members, "network": msgspec.to_builtins(network)}
+def join_sides(
+    status: ClusterDocument, other_sides: Iterable[ClusterDocument], stopped: Collection[str] = ()
+) -> ClusterDocument:
+    """Complete `status` with the reports that nodes on the other sides of a partition have collected."""
+    found = {one.name: one for side in [*other_sides, status] for one in side.members if one.report.has_answered}
+    joined = replace(status, members=[replace(one, report=found.get(one.name, one).report) for one in status.members])
+    return replace(joined, network=describe_network(joined, joined.network.quorums, stopped))
 
 
 class _Diagnosis:

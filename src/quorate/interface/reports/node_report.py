@@ -6,12 +6,13 @@ releases report less. A field that is `UNSET` is left out of the JSON.
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from msgspec import UNSET, Struct, UnsetType, field
 
 from quorate.base.jobs import JobReport
 from quorate.base.tasks import TaskReport
+from quorate.interface.reports.reply import Admin
 
 
 class HomeHints(Struct, frozen=True):
@@ -87,6 +88,50 @@ class TreesReport(Struct, frozen=True):
     damaged_records: int = 0
 
 
+class Comparison(Struct, frozen=True):
+    """The last comparison of some partitions, such as "1-3 7"."""
+
+    partitions: str
+    compared_unix_s: int
+    peer: str = field(name="with")
+    received: int
+    sent: int
+    differed_unix_s: int | None
+
+
+class AwaitedPartitions(Struct, frozen=True):
+    """Partitions that a node has yet to receive from `members`."""
+
+    partitions: list[int]
+    members: list[str]
+    reason: str
+
+
+class TransferFigures(Struct, frozen=True, kw_only=True):
+    """How much data a node has received for the running plan."""
+
+    partitions: int = 0
+    partitions_left: int = 0
+    received_records: int = 0
+    received_bytes: int = 0
+    bytes_per_s: int = 0
+    seconds_left: float | None = None
+
+
+class TransferReport(TransferFigures, frozen=True, kw_only=True):
+    waits_for: list[AwaitedPartitions] = []
+
+
+class RegionLag(Struct, frozen=True):
+    """How far a region is behind another."""
+
+    delay_ms: float | None
+    """How long a write takes to reach it, if that is known."""
+    hints: int
+    hints_s: float
+    """The age of the oldest hint."""
+
+
 class AntiEntropyReport(Struct, frozen=True):
     """How recently a node has compared its partitions with other replicas."""
 
@@ -96,12 +141,11 @@ class AntiEntropyReport(Struct, frozen=True):
     compared: int = 0
     all_compared_within_s: float | None = None
     trees_being_built: int = 0
-    unready_trees: int = 0
     received: int = 0
     sent: int = 0
     given_up: int = 0
     last_ended_because: str = ""
-    comparisons: dict[str, list[dict[str, Any]]] = {}
+    comparisons: dict[str, list[Comparison]] = {}
 
 
 class SweepReport(Struct, frozen=True):
@@ -178,7 +222,7 @@ class HistoryReport(Struct, frozen=True):
     """Why this node's changes do not reach the history, or empty."""
 
 
-class NodeReport(Struct, frozen=True, kw_only=True):
+class NodeReport(Admin, frozen=True, kw_only=True):
     """A node's report about itself. If it is `silent` or `unreachable`, only `state` and `reason` are present."""
 
     name: str = ""
@@ -216,7 +260,7 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     emptied_by_ring_version: int | UnsetType = UNSET
     anti_entropy: AntiEntropyReport = field(default_factory=AntiEntropyReport)
     sweep: SweepReport = field(default_factory=SweepReport)
-    transfer: dict[str, Any] = {}
+    transfer: TransferReport = field(default_factory=TransferReport)
     change_in_progress: bool = False
     data_bytes: int = 0
     live_bytes: int | UnsetType = UNSET
@@ -235,7 +279,7 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     tasks: list[TaskReport] = []
     jobs: list[JobReport] = []
     counters: dict[str, int] = {}
-    regions: dict[str, dict[str, Any]] | UnsetType = UNSET
+    regions: dict[str, RegionLag] | UnsetType = UNSET
     links: list[LinkReport] | UnsetType = UNSET
     lost_connections: dict[str, int] | UnsetType = UNSET
     """How often the connection to each member has ended in the last five minutes."""

@@ -1,28 +1,32 @@
-"""Passes each of an operator's commands to the component that carries it out."""
+"""Pairs each operator's call (`interface.calls`) with the component that carries it out."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
-from quorate.base.errors import CallerError, StorageError
+from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.steps import run
-from quorate.interface.membership import NO_REMEDY, MembershipChange, Remedy
+from quorate.interface.calls import access, maintenance, members, reports
+from quorate.interface.calls.buckets import CancelEpoch, PruneEpoch, StageEpoch, SwapEpochs
+from quorate.interface.calls.call import AdminCall, Handler, R
+from quorate.interface.calls.restores import BeginRestore, HoldWrites, NoteRestoreProgress, RestoredKeys
 from quorate.interface.merged_backups import Source
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
-from quorate.interface.store import Admin, BucketEpochStep, RestoredRecord, RotationStep
+from quorate.interface.reports.buckets import EpochIds, ShownProperties
+from quorate.interface.reports.documents import WhereDocument
+from quorate.interface.store import RestoredRecord
 from quorate.metadata.bucket_epochs import Author
-from quorate.metadata.users import PasswordHash, UserChange
 from quorate.node.admin.history.service import History
 from quorate.node.admin.replacement.service import AutoReplacement
 from quorate.node.admin.reports.inspection import Inspection
-from quorate.node.admin.reports.key_inspection import KeyInspection
+from quorate.node.admin.reports.key_inspection import describe_key
 from quorate.node.admin.reports.overload import overload_report
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
-from quorate.node.common.component import Reply
+from quorate.node.common.component import Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.node.common.disks.disk_health import DiskHealth
 from quorate.node.consistent.groups.service import Groups
@@ -45,9 +49,9 @@ class AdminCommands:
     ) -> None:
         self._node = node
         self._ring_service = ring_service
-        self._repair = OnDemandRepair(node, upkeep.anti_entropy)
-        self._restores = RestoreService(node)
-        self._staleness = Staleness(node)
+        self.repair = OnDemandRepair(node, upkeep.anti_entropy)
+        self.restores = RestoreService(node)
+        self.staleness = Staleness(node)
         self.readiness = Readiness(node, ring_service.gossip.facts_of, groups, disk)
         self.inspection = Inspection(
             node,
@@ -61,6 +65,13 @@ class AdminCommands:
         )
         self.inspection.groups = groups.report
         self.undo = ring_service.undo
+        self.epochs = ring_service.bucket_epochs
+        self.plans = ring_service.reconfiguration
+        self.progress = ring_service.progress
+        self.transfers = self.progress.transfers
+        self.levels = ring_service.levels
+        self.secrets = ring_service.secrets
+        self.users = ring_service.users
         self.auto_replace = AutoReplacement(
             node, ring_service.decisions, ring_service.candidates, ring_service.reconfiguration, self.inspection.status
         )
@@ -68,46 +79,69 @@ class AdminCommands:
         self.history = History(node, ring_service.decisions, on_disk_failed)
         self.inspection.history = self.history.report
         ring_service.on_ring += [self.auto_replace.on_ring, self.history.on_ring]
+        self._handlers: dict[type, Callable[[Any, Reply[Any]], None]] = {}
+        self._serve_own_calls()
 
-    def where(self, bucket: bytes, key: bytes, reply: Reply) -> None:
-        """Reply with the replicas of a key, the record that each holds, and its hints."""
-        try:
-            check_bucket_name(bucket)
-            check_key(key)
-        except CallerError as error:
-            reply(Failure("caller", str(error)))
-            return
-        run(KeyInspection(self._node, bucket, key).describe(), reply)
+    def _serve_own_calls(self) -> None:
+        plans, epochs, restores = self.plans, self.epochs, self.restores
+        self.serve(
+            members.ListMembers.handled_by(lambda _, reply: self.progress.members(reply)),
+            members.ShowTransfers.handled_by(lambda _, reply: self.progress.transfers(reply)),
+            members.PlanChange.handled_by(lambda call, reply: plans.plan(call.change.change(), reply)),
+            members.CommitChange.handled_by(
+                lambda call, reply: plans.commit(call.change.change(), call.plan_id, reply)
+            ),
+            members.AbortChange.handled_by(lambda _, reply: plans.abort(reply)),
+            members.ForceRemoval.handled_by(
+                lambda call, reply: plans.force(call.lost, reply, call.running, call.remedy)
+            ),
+            members.PreviewForce.handled_by(lambda call, reply: plans.preview_force(call.lost, reply, call.remedy)),
+            members.ShowAutoReplace.handled_by(lambda _, reply: self.auto_replace.show(reply)),
+            members.SetAutoReplace.handled_by(lambda call, reply: self.auto_replace.set_delay(call.seconds, reply)),
+            members.ForgetSpare.handled_by(lambda call, reply: self.auto_replace.forget_spare(call.spare, reply)),
+            members.ShowLevel.handled_by(lambda _, reply: self.levels.show(reply)),
+            members.RaiseLevel.handled_by(lambda _, reply: self.levels.raise_level(reply)),
+            reports.ShowStatus.handled_by(lambda _, reply: self.inspection.status(reply)),
+            reports.EstimateStaleness.handled_by(lambda call, reply: self.staleness.ask(call.bucket, reply)),
+            reports.LocateKey.handled_by(self._locate_key),
+            maintenance.StartRepair.handled_by(lambda call, reply: self.repair.start(call.bucket, reply)),
+            maintenance.ShowRepair.handled_by(lambda _, reply: self.repair.status(reply)),
+            access.SetUser.handled_by(lambda call, reply: self.users.set(call.name, call.change, call.password, reply)),
+            access.DeleteUser.handled_by(lambda call, reply: self.users.delete(call.name, reply)),
+            access.ShowRotation.handled_by(self.secrets.run_step),
+            access.BeginRotation.handled_by(self.secrets.run_step),
+            access.FinishRotation.handled_by(self.secrets.run_step),
+            StageEpoch.handled_by(lambda call, reply: epochs.take(call.bucket, "stage", 0, reply, call.force)),
+            CancelEpoch.handled_by(lambda call, reply: epochs.take(call.bucket, "cancel", call.id, reply)),
+            PruneEpoch.handled_by(lambda call, reply: epochs.take(call.bucket, "prune", 0, reply)),
+            SwapEpochs.handled_by(lambda call, reply: epochs.swap(call.buckets_and_ids, reply, call.force)),
+            BeginRestore.handled_by(lambda call, reply: restores.begin(call.bucket, call.epoch, reply)),
+            HoldWrites.handled_by(lambda call, reply: restores.hold(call.bucket, call.milliseconds, reply)),
+            NoteRestoreProgress.handled_by(
+                lambda call, reply: reply(restores.note_progress(call.backup_id, call.done, call.total or None))
+            ),
+        )
 
-    def status(self, reply: Reply) -> None:
-        self.inspection.status(reply)
+    def serve(self, *handlers: Handler) -> None:
+        """The server adds the handlers that need a real process, such as those of backups."""
+        self._handlers.update(handlers)
 
-    def staleness(self, bucket: bytes, reply: Reply) -> None:
-        self._staleness.ask(bucket, reply)
+    def call(self, call: AdminCall[R], reply: Reply[R]) -> None:
+        handler = self._handlers.get(type(call))
+        if handler is None:
+            reply(Failure("caller", call.unserved))
+        else:
+            handler(call, reply)
 
-    def repair(self, bucket: bytes, reply: Reply) -> None:
-        if self._node.read_only_mode.reason:
-            reply(Failure("unavailable", f"this node is read-only: {self._node.read_only_mode.reason}"))
-            return
-        self._repair.begin(bucket)
-        reply(Admin(self._repair.document()))
+    def _locate_key(self, call: reports.LocateKey, reply: Reply[WhereDocument]) -> None:
+        run_command(describe_key(self._node, call.bucket, call.key), reply)
 
-    def repair_status(self, reply: Reply) -> None:
-        self._repair.status(lambda document: reply(Admin(document)))
+    def restore(
+        self, records: Sequence[RestoredRecord], reply: Reply[RestoredKeys], source: Source | None = None
+    ) -> None:
+        self.restores.restore_records(records, reply, source)
 
-    def begin_restore(self, bucket: bytes, known_epoch: int, reply: Reply) -> None:
-        self._restores.begin(bucket, known_epoch, reply)
-
-    def restore(self, records: Sequence[RestoredRecord], reply: Reply, source: Source | None = None) -> None:
-        self._restores.restore_records(records, reply, source)
-
-    def note_restore_progress(self, backup_id: str, done: int, total: int | None, reply: Reply) -> None:
-        reply(self._restores.note_progress(backup_id, done, total))
-
-    def hold_writes(self, bucket: bytes, duration_ms: int, reply: Reply) -> None:
-        self._restores.hold(bucket, duration_ms, reply)
-
-    def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Reply) -> None:
+    def set_bucket(self, bucket: bytes, changes: Mapping[str, str], reply: Reply[ShownProperties]) -> None:
         self._ring_service.buckets.set(bucket, changes, reply)
 
     def bucket_sizes(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
@@ -121,12 +155,12 @@ class AdminCommands:
     def flush_buckets(
         self,
         buckets: Sequence[bytes],
-        reply: Reply,
+        reply: Reply[EpochIds],
         spared: Sequence[bytes] = (),
         by: Author | None = None,
         is_partial: bool = False,
     ) -> None:
-        self._ring_service.bucket_epochs.flush(self._node.write_holds, buckets, reply, spared, by, is_partial)
+        self.epochs.flush(self._node.write_holds, buckets, reply, spared, by, is_partial)
 
     def default_grace_ms(self) -> int:
         return self._node.grace.kept_ms(self._node.view.bucket(b""))
@@ -137,53 +171,9 @@ class AdminCommands:
     def delete_buckets(
         self,
         buckets: Sequence[bytes],
-        reply: Reply,
+        reply: Reply[EpochIds],
         if_live: int | None = None,
         force: bool = False,
         by: Author | None = None,
     ) -> None:
-        self._ring_service.bucket_epochs.delete(buckets, reply, if_live, force, by)
-
-    def change_bucket_epoch(
-        self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False
-    ) -> None:
-        self._ring_service.bucket_epochs.take(bucket, step, staged, reply, force)
-
-    def swap_buckets(self, staged: dict[bytes, int], reply: Reply, force: bool = False) -> None:
-        self._ring_service.bucket_epochs.swap(staged, reply, force)
-
-    def set_user(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
-        self._ring_service.users.set(name, change, password, reply)
-
-    def delete_user(self, name: str, reply: Reply) -> None:
-        self._ring_service.users.delete(name, reply)
-
-    def plan(self, change: MembershipChange, reply: Reply) -> None:
-        self._ring_service.reconfiguration.plan(change, reply)
-
-    def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:
-        self._ring_service.reconfiguration.commit(change, plan_id, reply)
-
-    def abort(self, reply: Reply) -> None:
-        self._ring_service.reconfiguration.abort(reply)
-
-    def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
-        self._ring_service.reconfiguration.force(lost, reply, even_if_running, remedy)
-
-    def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy = NO_REMEDY) -> None:
-        self._ring_service.reconfiguration.preview_force(lost, reply, remedy)
-
-    def transfers(self, reply: Reply) -> None:
-        self._ring_service.progress.transfers(reply)
-
-    def members(self, reply: Reply) -> None:
-        self._ring_service.progress.members(reply)
-
-    def rotate_secret(self, step: RotationStep, reply: Reply) -> None:
-        self._ring_service.secrets.run_step(step, reply)
-
-    def feature_level(self, reply: Reply) -> None:
-        self._ring_service.levels.show(reply)
-
-    def raise_feature_level(self, reply: Reply) -> None:
-        self._ring_service.levels.raise_level(reply)
+        self.epochs.delete(buckets, reply, if_live, force, by)

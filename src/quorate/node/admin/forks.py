@@ -24,7 +24,7 @@ from msgspec.structs import asdict, replace
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.interface.store import Admin
+from quorate.interface.reports.buckets import ShownProperties
 from quorate.metadata.contents import ClusterMetadata, decode_ring_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.waits import Wait, pause, run
@@ -90,7 +90,7 @@ class RingForks(Component):
                 return False
         theirs = decode_ring_value(other)
         for bucket, changes in settings_only_in_fork(view.metadata.buckets, theirs.buckets).items():
-            reply = await Wait[Admin | Failure](partial(self._bucket_changes.set, bucket, changes))
+            reply = await Wait[ShownProperties | Failure](partial(self._bucket_changes.set, bucket, changes))
             if isinstance(reply, Failure) and reply.kind != "caller":
                 return False
             if isinstance(reply, Failure):

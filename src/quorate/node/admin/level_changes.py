@@ -7,13 +7,13 @@ since the members were asked. The same ring version brings the level's defaults 
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_17
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_17
 from quorate.base.members import Member
-from quorate.interface.store import Admin
+from quorate.interface.calls.members import Levels
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.default_settings import raised_to, safer_defaults
 from quorate.net.waits import run
@@ -36,15 +36,15 @@ class LevelChanges(Component):
         super().__init__(node)
         self._decisions = decisions
 
-    def show(self, reply: Reply) -> None:
+    def show(self, reply: Reply[Levels]) -> None:
         """Reply with the cluster's feature level, and the highest level that each member supports."""
         run(self._supported_levels(self._view.ring.members), lambda supported: reply(self._levels_document(supported)))
 
-    def raise_level(self, reply: Reply) -> None:
+    def raise_level(self, reply: Reply[Levels]) -> None:
         """Raise the feature level to the highest that all members support."""
         run(self._decide_raise(), reply)
 
-    async def _decide_raise(self) -> Admin | Failure:
+    async def _decide_raise(self) -> Levels | Failure:
         view = self._view
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
@@ -72,20 +72,11 @@ class LevelChanges(Component):
     async def _supported_levels(self, members: list[Member]) -> LevelsByMember:
         others = [member.number for member in members if member.number != self._ports.number]
         reports = await status_reports(self._peers, others, ASK_TIMEOUT_MS)
-        levels = {number: level_supported(report) for number, report in reports.items()}
+        levels = {number: report.feature_level_max for number, report in reports.items()}
         levels[self._ports.number] = FEATURE_LEVEL_MAX
         return {member.name: levels.get(member.number) for member in members}
 
-    def _levels_document(self, supported: LevelsByMember) -> Admin:
+    def _levels_document(self, supported: LevelsByMember) -> Levels:
         metadata = self._view.metadata
-        document: dict[str, Any] = {"feature_level": metadata.level, "supported": supported}
         may_reach_0_17 = all(level is None or level >= LEVEL_0_17 for level in supported.values())
-        if may_reach_0_17 and (changes := safer_defaults(metadata)):
-            document["defaults_after_raise"] = changes
-        return Admin(document)
-
-
-def level_supported(report: dict[str, Any]) -> int:
-    """Return the highest feature level of the node that sent this status report."""
-    level = report.get("feature_level_max")
-    return max(level, FEATURE_LEVEL_MIN) if isinstance(level, int) else FEATURE_LEVEL_MIN
+        return Levels(metadata.level, supported, safer_defaults(metadata) if may_reach_0_17 else {})

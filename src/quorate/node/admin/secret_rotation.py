@@ -14,14 +14,14 @@ unless the operator overrides it, and the old pair never expires automatically.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.dynamo.gossip.answers import answers
-from quorate.interface.store import Admin, RotationStep
+from quorate.interface.calls.access import BeginRotation, FinishRotation, Rotation, ShowRotation
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.secrets import KEY_BYTES, ClusterSecret
@@ -32,6 +32,7 @@ from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.common.ring.obstacles import wait_for_majority
 
 ASK_TIMEOUT_MS: Final = 500.0
+_Step = ShowRotation | BeginRotation | FinishRotation
 
 
 class SecretRotation(Component):
@@ -43,21 +44,21 @@ class SecretRotation(Component):
         self._decisions = decisions
         self._has_former_members = has_former_members
 
-    def run_step(self, step: RotationStep, reply: Reply) -> None:
+    def run_step(self, step: _Step, reply: Reply[Rotation]) -> None:
         """Carry out one step of a rotation, and reply with the rotation's status."""
         run(self._do_step(step), reply)
 
-    async def _do_step(self, step: RotationStep) -> Admin | Failure:
+    async def _do_step(self, step: _Step) -> Rotation | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         present, failure = self._view.metadata.secrets, None
-        if step == "begin" and len(present) == 1:
+        if isinstance(step, BeginRotation) and len(present) == 1:
             token = self._ports.rng.token_bytes
             pair = ClusterSecret(token(KEY_BYTES).hex(), token(KEY_BYTES).hex())
             failure = await self._decide_secrets(present, [*present, pair])
-        elif step in ("finish", "finish now") and len(present) > 1:
-            document = (await self._rotation_status()).document
-            if step == "finish" and (document["missing"] or document["owes"]):
+        elif isinstance(step, FinishRotation) and len(present) > 1:
+            document = await self._rotation_status()
+            if not step.now and (document.missing or document.owes):
                 return Failure("caller", f"the old secret is still needed by {_describe_old_secret_users(document)}")
             failure = await self._decide_secrets(present, present[-1:])
         return failure or await self._rotation_status()
@@ -72,17 +73,16 @@ class SecretRotation(Component):
 
         return await wait_for_majority(self._node) or await self._decisions.decided(change)
 
-    async def _rotation_status(self) -> Admin:
+    async def _rotation_status(self) -> Rotation:
         ring, position = self._view.ring, self._rings.chain.confirmed.position
-        document: dict[str, Any] = {"ring_version": ring.version, "rotating": len(self._view.metadata.secrets) > 1}
-        if document["rotating"]:
-            others = [number for number in self._view.other_numbers if number not in ring.stopped]
-            found = await answers(self._peers, others, StandingAsk, ASK_TIMEOUT_MS)
-            missing = [number for number in others if number not in found or found[number].confirmed < position]
-            document |= {"missing": self._peers.names(missing), "owes": self._has_former_members()}
-        return Admin(document)
+        if len(self._view.metadata.secrets) <= 1:
+            return Rotation(ring.version, False)
+        others = [number for number in self._view.other_numbers if number not in ring.stopped]
+        found = await answers(self._peers, others, StandingAsk, ASK_TIMEOUT_MS)
+        missing = [number for number in others if number not in found or found[number].confirmed < position]
+        return Rotation(ring.version, True, self._peers.names(missing), self._has_former_members())
 
 
-def _describe_old_secret_users(document: dict[str, Any]) -> str:
-    removed = ["a removed node that may have writes to hand over"] if document["owes"] else []
-    return ", ".join([*document["missing"], *removed])
+def _describe_old_secret_users(document: Rotation) -> str:
+    removed = ["a removed node that may have writes to hand over"] if document.owes else []
+    return ", ".join([*document.missing, *removed])

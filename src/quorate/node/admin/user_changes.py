@@ -11,8 +11,8 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.interface.store import Admin
-from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, users_document, without_user
+from quorate.interface.calls.access import UserRights, describe_users
+from quorate.metadata.users import PasswordHash, User, UserChange, changed_users, without_user
 from quorate.net.waits import run
 from quorate.node.common.component import Reply
 from quorate.node.common.context import NodeContext
@@ -26,14 +26,18 @@ class UserChanges:
         self._view = node.view
         self._decisions = decisions
 
-    def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
+    def set(
+        self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply[dict[str, UserRights]]
+    ) -> None:
         """Add the user `name`, or apply `change` to that user. A new `password` is added, and the user's existing
         password stays valid too."""
         run(self._apply_user_change(lambda users: changed_users(users, name, change, password)), reply)
 
-    def delete(self, name: str, reply: Reply) -> None:
+    def delete(self, name: str, reply: Reply[dict[str, UserRights]]) -> None:
         run(self._apply_user_change(lambda users: without_user(users, name)), reply)
 
-    async def _apply_user_change(self, change: Callable[[Mapping[str, User]], dict[str, User]]) -> Admin | Failure:
+    async def _apply_user_change(
+        self, change: Callable[[Mapping[str, User]], dict[str, User]]
+    ) -> dict[str, UserRights] | Failure:
         failure = await self._decisions.apply(lambda old: replace(old.next_version(), users=change(old.users)))
-        return failure or Admin(users_document(self._view.metadata.users))
+        return failure or describe_users(self._view.metadata.users)

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.interface.store import Admin
+from quorate.interface.calls.call import R
+from quorate.interface.calls.call import Reply as Reply  # noqa: PLC0414
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
-
-Reply = Callable[[Admin | Failure], None]
 
 
 class Component:
@@ -29,10 +28,10 @@ class Component:
         self._bootstrap = node.bootstrap
 
 
-def run_command(command: Coroutine[Any, Any, Admin | Failure], reply: Reply) -> None:
+def run_command(command: Coroutine[Any, Any, R | Failure], reply: Reply[R]) -> None:
     """Run an operator's command, and reply with its result. A `CallerError` becomes a `Failure`."""
 
-    async def result() -> Admin | Failure:
+    async def result() -> R | Failure:
         try:
             return await command
         except CallerError as error:

@@ -23,8 +23,28 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.read_only import Cause
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT, ID_FORMAT
 from quorate.interface.backups.history import Base, Position
+from quorate.interface.calls.backups import (
+    CheckEncrypted,
+    Encryption,
+    HistoryStatus,
+    PartStatus,
+    Pause,
+    PauseTransactions,
+    PruneBackups,
+    PrunedBackups,
+    PublicKey,
+    RecordBackup,
+    RecordedBackup,
+    ShipHistory,
+    ShowBackup,
+    ShowHistory,
+    ShowPublicKey,
+    StartBackup,
+    StartHistory,
+    StopHistory,
+)
+from quorate.interface.calls.call import R, Reply
 from quorate.interface.reports.activity import LastBackup
-from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import region_of
 from quorate.node.node import Node
 from quorate.server.backups.encryption import BackupKey, KeyRecipient
@@ -91,7 +111,7 @@ class _PartState:
 
 
 class BackupService:
-    """Writes this node's parts of backups, and reports their progress. Implements `Backups`."""
+    """Writes this node's parts of backups, and reports their progress. It serves `interface.calls.backups`."""
 
     def __init__(
         self,
@@ -111,6 +131,19 @@ class BackupService:
         self._scheduler = scheduler
         self._current_part: _PartState | None = None
         self.shipping = Shipping(identity, node, directory, scheduler)
+        node.admin.serve(
+            StartBackup.handled_by(self.start),
+            ShowBackup.handled_by(self.status),
+            ShowPublicKey.handled_by(self.public_key),
+            CheckEncrypted.handled_by(self.check_encrypted),
+            PauseTransactions.handled_by(self.pause),
+            RecordBackup.handled_by(self.record),
+            PruneBackups.handled_by(self.prune),
+            ShowHistory.handled_by(self.show_history),
+            ShipHistory.handled_by(self.show_history),
+            StartHistory.handled_by(self.start_history),
+            StopHistory.handled_by(lambda _, reply: node.admin.history.turn_off(reply)),
+        )
         # Remove a copy that a crash has left behind, because it keeps deleted files on the disk.
         shutil.rmtree(copy, ignore_errors=True)
         try:
@@ -123,15 +156,8 @@ class BackupService:
             if last is not None and last.cluster_id == identity.cluster_id:  # Ignore one from before `quorate detach`.
                 node.admin.inspection.last_backup_s = last.began_s
 
-    def start(
-        self,
-        folder: str,
-        backup_id: str,
-        full: bool,
-        regional: bool,
-        wrapped_key: bytes | None,
-        reply: Callable[[Admin | Failure], None],
-    ) -> None:
+    def start(self, call: StartBackup, reply: Reply[PartStatus]) -> None:
+        folder, backup_id = call.folder, call.id
         if self._refuses_for_hung_disk(reply):
             return
         if self._is_writing():
@@ -156,12 +182,12 @@ class BackupService:
             return
         try:
             store = ObjectStore(folder) if folder.startswith(SCHEME) else None
-            key = None if wrapped_key is None else self._key_recipient.unwrap(wrapped_key, backup_id)
+            key = None if call.wrapped_key is None else self._key_recipient.unwrap(call.wrapped_key, backup_id)
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
-        written = self._current_part = _PartState(folder, backup_id, self._node, regional)
-        writer = self._make_writer(written, store, full, key)
+        written = self._current_part = _PartState(folder, backup_id, self._node, call.region)
+        writer = self._make_writer(written, store, call.full, key)
         written.thread = threading.Thread(
             target=self._write_part, args=(written, writer), name="quorate-backup", daemon=True
         )
@@ -173,11 +199,11 @@ class BackupService:
                 written.mark = self._node.admin.history.marks.begin_base()
             written.thread.start()
             self._publish_progress(written)
-            reply(Admin(self._status_document()))
+            reply(self._status_document())
 
         self._node.consensus.backup_pause.seal(on_sealed)
 
-    def _refuses_for_hung_disk(self, reply: Callable[[Admin | Failure], None]) -> bool:
+    def _refuses_for_hung_disk(self, reply: Callable[[Failure], None]) -> bool:
         """Refuse work that would wait for a hung disk. The backup then goes on as if this node were down."""
         hang = self._node.disk_health.hang()
         if hang:
@@ -191,56 +217,55 @@ class BackupService:
         how = (written.backup_id, identity.cluster_id, identity.name, full, describe, written.progress, key)
         return PartWriter(Path(written.folder), *how) if store is None else S3PartWriter(store, *how)
 
-    def start_history(
-        self, folder: str, key_id: str, wrapped_key: bytes | None, reply: Callable[[Admin | Failure], None]
-    ) -> None:
-        """Turn the history on, unless a backup to `folder` would be refused."""
+    def start_history(self, call: StartHistory, reply: Reply[HistoryStatus]) -> None:
+        """Turn the history on, unless a backup to its folder would be refused."""
+        folder = call.folder
         try:
             if not (Path(folder).is_absolute() or folder.startswith(SCHEME)) or not folder.isprintable():
                 raise CallerError("a history needs an absolute path in UTF-8, or an S3 URL")
             store = ObjectStore(folder) if folder.startswith(SCHEME) else None
-            key = None if wrapped_key is None else self._key_recipient.unwrap(wrapped_key, HISTORY_KEY_CONTEXT)
+            key = (
+                None if call.wrapped_key is None else self._key_recipient.unwrap(call.wrapped_key, HISTORY_KEY_CONTEXT)
+            )
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
         # This part is never written. Its id is the highest, because the backup itself checks the order of the ids.
         writer = self._make_writer(_PartState(folder, _HIGHEST_ID, self._node, False), store, False, key)
 
-        def claim() -> dict[str, Any]:
-            writer.claim()
-            return {}
-
-        def on_claimed(result: Admin | Failure) -> None:
+        def on_claimed(result: object) -> None:
             if isinstance(result, Failure):
                 reply(result)
             else:
-                self._node.admin.history.turn_on(folder, key_id, b"" if key is None else key.secret, reply)
+                self._node.admin.history.turn_on(folder, call.key_id, b"" if key is None else key.secret, reply)
 
-        self._reply_from_thread(claim, f"cannot write to {folder}", on_claimed)
+        self._reply_from_thread(writer.claim, f"cannot write to {folder}", on_claimed)
 
-    def stop_history(self, reply: Callable[[Admin | Failure], None]) -> None:
-        self._node.admin.history.turn_off(reply)
-
-    def show_history(self, ships: bool, reply: Callable[[Admin | Failure], None]) -> None:
-        if ships:
+    def show_history(self, call: ShowHistory | ShipHistory, reply: Reply[HistoryStatus]) -> None:
+        if isinstance(call, ShipHistory):
             self.shipping.ship()
         reply(self._node.admin.history.document())
 
-    def public_key(self) -> bytes:
-        return self._key_recipient.public_key
+    def public_key(self, call: ShowPublicKey, reply: Reply[PublicKey]) -> None:
+        try:
+            key = self._key_recipient.public_key
+        except CallerError as error:  # This node cannot encrypt.
+            reply(Failure("caller", str(error)))
+            return
+        reply(PublicKey(key.hex()))
 
     @cached_property
     def _key_recipient(self) -> KeyRecipient:
         return KeyRecipient()
 
-    def check_encrypted(self, folder: str, reply: Callable[[Admin | Failure], None]) -> None:
-        def check() -> dict[str, Any]:
-            archive = BackupFolder(Path(folder))
+    def check_encrypted(self, call: CheckEncrypted, reply: Reply[Encryption]) -> None:
+        def check() -> Encryption:
+            archive = BackupFolder(Path(call.folder))
             parts = (part for one in reversed(archive.ids()) for part in archive.read(one).parts.values())
             latest = next(parts, None)
-            return {"encrypted": bool(latest and latest.key_id and latest.cluster_id == self._identity.cluster_id)}
+            return Encryption(bool(latest and latest.key_id and latest.cluster_id == self._identity.cluster_id))
 
-        self._reply_from_thread(check, f"cannot read {folder}", reply)
+        self._reply_from_thread(check, f"cannot read {call.folder}", reply)
 
     def _publish_progress(self, written: _PartState) -> None:
         """Copy the backup thread's figures to the node's jobs, until the part has ended."""
@@ -259,16 +284,16 @@ class BackupService:
         )
         self._scheduler.call_later(STATUS_REPLY_DELAY_MS, partial(self._publish_progress, written))
 
-    def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Handle one `stage` of the pause of transactions that a consistent backup needs."""
+    def pause(self, call: PauseTransactions, reply: Reply[Pause]) -> None:
+        """Handle one stage of the pause of transactions that a consistent backup needs."""
         node, pause = self._node, self._node.consensus.backup_pause
-        answer = Admin({"needed": node.view.has_registers})
+        stage, answer = call.stage, Pause(node.view.has_registers)
         if stage in ("DRAIN", "FREEZE") and self._refuses_for_hung_disk(reply):
             return
         if stage == "SYNC":
             node.disk_health.verify(lambda hang: reply(Failure("unavailable", hang) if hang else answer))
             return
-        if stage == "DRAIN" and answer.document["needed"]:
+        if stage == "DRAIN" and answer.needed:
             pause.drain(lambda _: reply(answer))
             return
         if stage == "FREEZE":
@@ -280,33 +305,34 @@ class BackupService:
             pause.end()
         reply(answer)
 
-    def status(self, reply: Callable[[Admin | Failure], None]) -> None:
+    def status(self, call: ShowBackup, reply: Reply[PartStatus]) -> None:
         if self._is_writing():
-            self._scheduler.call_later(STATUS_REPLY_DELAY_MS, lambda: reply(Admin(self._status_document())))
+            self._scheduler.call_later(STATUS_REPLY_DELAY_MS, lambda: reply(self._status_document()))
         else:
-            reply(Admin(self._status_document()))
+            reply(self._status_document())
 
     def last(self) -> LastBackup | None:
         """Return the state of the most recent part, for the dashboard."""
-        return None if self._current_part is None else msgspec.convert(self._status_document(), LastBackup)
+        return None if self._current_part is None else msgspec.convert(self._status_document().document, LastBackup)
 
-    def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
+    def prune(self, call: PruneBackups, reply: Reply[PrunedBackups]) -> None:
+        folder, keep = call.folder, call.keep
         if self._is_writing() or self._is_pruning:
             reply(Failure("caller", "this node is still writing or removing a backup; try again later"))
             return
         identity, members = self._identity, [member.name for member in self._node.ring().members]
 
-        def remove() -> dict[str, Any]:
+        def remove() -> PrunedBackups:
             try:
                 if not folder.startswith(SCHEME):
-                    removed = prune(Path(folder), identity.name, keep, good_id)
+                    removed = prune(Path(folder), identity.name, keep, call.good_id)
                     self._prune_history(folder, BackupFolder(Path(folder)), members)
-                    return {"removed": removed}
+                    return PrunedBackups(removed)
                 archive = S3Archive(ObjectStore(folder))
                 archive.require_cluster(identity.cluster_id)
                 removed = archive.prune(identity.name, keep, members)
                 self._prune_history(folder, archive, members)
-                return {"removed": removed, "versioned": bool(removed) and archive.is_versioned(identity.name)}
+                return PrunedBackups(removed, bool(removed) and archive.is_versioned(identity.name))
             finally:
                 self._is_pruning = False
 
@@ -323,8 +349,9 @@ class BackupService:
             prune_history(files, self._identity.name, members, until_s)
             self._scheduler.deliver(self.shipping.on_backups_changed)
 
-    def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
+    def record(self, call: RecordBackup, reply: Reply[RecordedBackup]) -> None:
         """Store the start time of the latest good backup, which the alert for overdue backups uses."""
+        backup_id = call.id
         if not is_backup_id(backup_id):
             reply(Failure("caller", "invalid backup id. An id is the backup's start time, such as 20261223T161500Z"))
             return
@@ -334,24 +361,22 @@ class BackupService:
         began_s = min(_second_of_id(backup_id), int(time.time()))
         written = self._current_part
 
-        def store() -> dict[str, Any]:
+        def store() -> RecordedBackup:
             write_document(self._last_backup_path, _GoodBackup(self._identity.cluster_id, began_s))
             self._node.admin.inspection.last_backup_s = began_s
             if written is not None and written.backup_id == backup_id and not written.folder.startswith(SCHEME):
                 record_good(Path(written.folder), backup_id, self._identity.name)
-            return {"last_backup_s": began_s}
+            return RecordedBackup(began_s)
 
         self._reply_from_thread(store, f"cannot record backup {backup_id}", reply)
 
-    def _reply_from_thread(
-        self, work: Callable[[], dict[str, Any]], failure: str, reply: Callable[[Admin | Failure], None]
-    ) -> None:
+    def _reply_from_thread(self, work: Callable[[], R], failure: str, reply: Reply[R]) -> None:
         """Reply with the result of `work`, which blocks. `failure` begins the message if it fails."""
 
         def run() -> None:
-            result: Admin | Failure
+            result: R | Failure
             try:
-                result = Admin(work())
+                result = work()
             except OSError as error:
                 result = Failure("unavailable", f"{failure}: {reason(error)}")
             except QuorateError as error:
@@ -430,23 +455,23 @@ class BackupService:
             history=written.base,
         )
 
-    def _status_document(self) -> dict[str, Any]:
+    def _status_document(self) -> PartStatus:
         written = self._current_part
         if written is None:
-            return {"state": "idle"}
+            return PartStatus("idle")
         progress = written.progress
         state = "failed" if written.problem else "done" if written.ended else "writing"
-        return {
-            "state": state,
-            "id": written.backup_id,
-            "reason": written.problem,
-            "total_bytes": progress.total_bytes,
-            "done_bytes": progress.done_bytes,
-            "copied_bytes": progress.copied_bytes,
-            "seconds": round(written.seconds or time.monotonic() - written.began_s, 1),
-            "number": self._identity.number,
-            "metadata": written.metadata if written.ended else "",
-            "pinned": written.pinned,
-            "unfilled": written.unfilled,
-            "receives_hints": written.receives_hints,
-        }
+        return PartStatus(
+            state=state,
+            id=written.backup_id,
+            reason=written.problem,
+            total_bytes=progress.total_bytes,
+            done_bytes=progress.done_bytes,
+            copied_bytes=progress.copied_bytes,
+            seconds=round(written.seconds or time.monotonic() - written.began_s, 1),
+            number=self._identity.number,
+            metadata=written.metadata if written.ended else "",
+            pinned=written.pinned,
+            unfilled=written.unfilled,
+            receives_hints=written.receives_hints,
+        )

@@ -10,7 +10,9 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.limits import (
@@ -20,8 +22,10 @@ from quorate.base.limits import (
     LOG_BYTES_IDLE_MAX,
     MIB,
 )
-from quorate.base.ports import Space
+from quorate.base.ports import Scheduler, Space
 from quorate.base.read_only import Cause, ReadOnlyMode
+from quorate.interface.calls.call import Handler, Reply
+from quorate.interface.calls.maintenance import Compaction, ShowCompaction, StartCompaction
 from quorate.interface.reports.compaction import CompactionPolicy, StoreUsage
 from quorate.node.node import Node
 
@@ -37,6 +41,8 @@ FAILURE_REST_FACTOR: Final = 20
 """After an attempt that failed in time t, the next one waits for this factor times t."""
 WARNING_INTERVAL_S: Final = 300.0
 
+STATUS_DELAY_MS: Final = 200.0
+"""A running compaction delays the reply with its status by this long, so that clients can poll in a loop."""
 log = logging.getLogger("quorate.storage")
 CHECK_INTERVAL_MS: Final = 100
 SLOW_TRANSFERS_BACKLOG: Final = 0.4
@@ -64,7 +70,7 @@ class Compactor:
         self._paused_until_s = 0.0
         self._next_warning_s = 0.0
         self._compacted_s = time.monotonic()
-        self._progress_report: dict[str, Any] = {"state": "idle"}
+        self._progress_report: Compaction = Compaction("idle")
         self.usage = StoreUsage()
         """The store's disk usage at the last check."""
         self.compactions = 0
@@ -89,11 +95,11 @@ class Compactor:
         self._requests_received += 1
         self._wake_event.set()
 
-    def progress(self) -> dict[str, Any]:
+    def progress(self) -> Compaction:
         if self._requests_served == self._requests_received:
             return self._progress_report
         figures = self._progress_report
-        return figures if figures["state"] == "compacting" else _initial_progress(self.usage)
+        return figures if figures.is_running else _initial_progress(self.usage)
 
     def _run(self) -> None:
         while not self._stopping:
@@ -115,7 +121,7 @@ class Compactor:
                 self._compact_if_due()
         except StorageError as error:
             if requested != self._requests_served:
-                self._set_progress_report({"state": "failed", "reason": str(error)})
+                self._set_progress_report(Compaction("failed", str(error)))
             now_s = time.monotonic()
             self._paused_until_s = now_s + min(FAILURE_REST_FACTOR * (now_s - began_s), WARNING_INTERVAL_S)
             if now_s >= self._next_warning_s and not self._stopping:
@@ -123,7 +129,7 @@ class Compactor:
                 self._next_warning_s = now_s + WARNING_INTERVAL_S
         self._requests_served = requested
 
-    def _set_progress_report(self, figures: dict[str, Any]) -> None:
+    def _set_progress_report(self, figures: Compaction) -> None:
         self._progress_report = figures
 
     def _compact_if_due(self) -> None:
@@ -143,7 +149,7 @@ class Compactor:
             if due:
                 self._compact(lambda _: None, due)
 
-    def _compact(self, show: Callable[[dict[str, Any]], None], spaces: list[Space]) -> None:
+    def _compact(self, show: Callable[[Compaction], None], spaces: list[Space]) -> None:
         began_s = time.monotonic()
         before = self._store_space.usage()
         figures = _initial_progress(before)
@@ -151,7 +157,7 @@ class Compactor:
         self._raise_if_stopped_or_failed()
         self._store_space.flush()
         slices = {space: self._store_space.slices(space) for space in spaces}
-        figures = {**figures, "total": sum(map(len, slices.values()))}
+        figures = replace(figures, total=sum(map(len, slices.values())))
         failures = []
         for space in sorted(spaces, key=lambda space: before.spaces[space].table_bytes):
             try:
@@ -161,7 +167,7 @@ class Compactor:
                     self._store_space.pause_merges_if_full()
                     self._store_space.garbage.restart()
                     self.usage = self._store_space.usage()
-                    figures = {**figures, "done": figures["done"] + 1, "bytes": self.usage.disk_bytes}
+                    figures = replace(figures, done=(figures.done or 0) + 1, bytes=self.usage.disk_bytes)
                     show(figures)
                 self._policies[space].on_compacted(before.spaces[space], self.usage.spaces[space])
             except StorageError as error:
@@ -173,7 +179,7 @@ class Compactor:
         # On busy cores a compaction takes long, and garbage would pile up during a rest in proportion.
         self._paused_until_s = self._compacted_s + min(COMPACTION_REST_FACTOR * seconds, BUSY_INTERVAL_S)
         self.compactions += 1
-        show({**figures, "state": "done", "seconds": round(seconds, 1)})
+        show(replace(figures, state="done", seconds=round(seconds, 1)))
         sizes = before.disk_bytes // MIB, self.usage.disk_bytes // MIB
         log.info("compacted the store from %d MiB to %d MiB in %.1f s", *sizes, seconds)
 
@@ -184,8 +190,8 @@ class Compactor:
             raise StorageError("the node is read-only; `quorate status` shows the reason")
 
 
-def _initial_progress(usage: StoreUsage) -> dict[str, Any]:
-    return {"state": "compacting", "done": 0, "total": 1, "bytes_before": usage.disk_bytes, "bytes": usage.disk_bytes}
+def _initial_progress(usage: StoreUsage) -> Compaction:
+    return Compaction("compacting", done=0, total=1, bytes_before=usage.disk_bytes, bytes=usage.disk_bytes)
 
 
 def limit_writes(node: Node, backlog: float) -> None:
@@ -206,3 +212,20 @@ def follow_backlog(node: Node, backlog: Callable[[], float]) -> float:
     """
     limit_writes(node, backlog())
     return CHECK_INTERVAL_MS
+
+
+def compaction_handlers(compactor: Compactor | None, scheduler: Scheduler) -> list[Handler]:
+    """Serve `quorate compact`. A store in memory has no `compactor`, and nothing to compact."""
+
+    def serve(call: StartCompaction | ShowCompaction, reply: Reply[Compaction]) -> None:
+        if compactor is None:
+            reply(Compaction("done", bytes_before=0, bytes=0))
+        elif isinstance(call, StartCompaction):
+            compactor.request()
+            reply(compactor.progress())
+        elif compactor.progress().is_running:
+            scheduler.call_later(STATUS_DELAY_MS, lambda: reply(compactor.progress()))
+        else:
+            reply(compactor.progress())
+
+    return [StartCompaction.handled_by(serve), ShowCompaction.handled_by(serve)]

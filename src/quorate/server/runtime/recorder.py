@@ -12,6 +12,7 @@ from quorate._platform import resident_bytes
 from quorate.base.errors import StorageError
 from quorate.base.measures import LatencyHistogram, quantile_ms
 from quorate.base.node_ports import Ports
+from quorate.interface.calls.reports import ShowActivity, ShowTop, ShowUsage
 from quorate.interface.reports.activity import (
     HISTORY_EVENTS_MAX,
     HISTORY_POINTS_MAX,
@@ -68,6 +69,11 @@ class Recorder:
         self._events = _LogEventCollector()
         self._totals = self._read_totals()
         self.reports = ActivityReports(node.router, log, self._history_since)
+        node.admin.serve(
+            ShowTop.handled_by(lambda _, reply: self.reports.top(reply)),
+            ShowUsage.handled_by(lambda _, reply: self.reports.usage(reply)),
+            ShowActivity.handled_by(lambda call, reply: self.reports.history(call.since_ms, reply)),
+        )
         logging.getLogger("quorate").addHandler(self._events)
         node.ports.tasks.add("history", self._record_point, self._delay_to_next_point_ms())
 

@@ -115,7 +115,7 @@ class FlushChecker:
         self.counts["flush undone"] += 1
 
     def _prune(self) -> None:
-        self._orders.give(lambda node, reply: node.admin.change_bucket_epoch(ALL_BUCKETS, "prune", 0, reply))
+        self._orders.give(lambda node, reply: node.admin.epochs.take(ALL_BUCKETS, "prune", 0, reply))
         self._orders.finish()
 
     def _flush_small_keys(self) -> None:
@@ -152,7 +152,7 @@ class FlushChecker:
 
         def flush(node: Node, reply: Reply) -> None:
             def end(result: Flushed | Failure) -> None:
-                reply(result if isinstance(result, Failure) else Admin({}))
+                reply(result if isinstance(result, Failure) else Admin())
 
             session = Session(Database(node, node.ports.clock, node.ports.scheduler, self._rng.random), self._account)
             self._flushes.append(_WatchedFlush(session, node, KeyPattern(b"*", None), Author("FLUSHALL", "team")))
@@ -168,14 +168,14 @@ class FlushChecker:
         if number in (self._cluster.rings.newest.metadata.bucket_epochs.undos or {}):
             node.admin.undo.roll_back(ALL_BUCKETS, number, Author("rollback"), reply)
         else:
-            reply(Admin({}))
+            reply(Admin())
 
     def _check_keys(self, after: str) -> None:
         def read(key: Key, node: Node, reply: Reply) -> None:
             def judge(result: Any) -> None:
                 if not isinstance(result, Failure) and result.found != (key in self._live):
                     self.problems.append(f"{key} {'has returned' if result.found else 'is missing'} after {after}")
-                reply(result if isinstance(result, Failure) else Admin({}))
+                reply(result if isinstance(result, Failure) else Admin())
 
             node.get(GetRequest(*key), judge)
 

@@ -39,7 +39,7 @@ class KeyRestoreChecker:
     def run(self, inject_faults: Callable[[], None], heal: Callable[[], None]) -> list[str]:
         """Returns the problems found."""
         orders = self._orders
-        orders.give(lambda node, reply: node.admin.change_bucket_epoch(BUCKET, "stage", 0, reply))
+        orders.give(lambda node, reply: node.admin.epochs.take(BUCKET, "stage", 0, reply))
         orders.finish()
         heal()
         staged = self._cluster.rings.newest.metadata.bucket_epochs.entry(BUCKET).staged or 0
@@ -60,7 +60,7 @@ class KeyRestoreChecker:
         loop.run_until(loop.now_us + 1000 * RACE_MS)  # The faults may end sooner.
         heal()
         self._read_all()
-        orders.give(lambda node, reply: node.admin.change_bucket_epoch(BUCKET, "cancel", staged, reply))
+        orders.give(lambda node, reply: node.admin.epochs.take(BUCKET, "cancel", staged, reply))
         orders.finish()
         expected = dict.fromkeys(BACKED_UP, b"good") | dict.fromkeys(raced, b"new")
         return [
@@ -89,6 +89,6 @@ class KeyRestoreChecker:
     def _give(self, work: Callable[[Session], Coroutine[Any, Any, None]]) -> None:
         def attempt(node: Node, reply: Reply) -> None:
             session = Session(Database(node, node.ports.clock, node.ports.scheduler, self._rng.random))
-            run_command(session, work(session), lambda failure: reply(failure or Admin({})))
+            run_command(session, work(session), lambda failure: reply(failure or Admin()))
 
         self._orders.give(attempt)

@@ -21,8 +21,9 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
-from quorate.interface.store import Admin, BucketEpochStep
+from quorate.interface.store import Admin
 from quorate.metadata.bucket_epochs import EpochEntry
+from quorate.node.admin.buckets.epoch_changes import BucketEpochStep
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
@@ -230,13 +231,13 @@ class BucketSimulation:
                 reply(result)
 
             if is_decided():
-                reply(Admin({}))
+                reply(Admin())
                 return
             unanswered.append(node)
             if step is None:
                 node.admin.delete_buckets([BUCKET], returned, self._bucket_entry().live)
             else:
-                node.admin.change_bucket_epoch(BUCKET, step, before.changed if step == "rollback" else staged, returned)
+                node.admin.epochs.take(BUCKET, step, before.changed if step == "rollback" else staged, returned)
 
         self._operator.order(give)
         self._wait_until(lambda: not self._operator.pending and is_decided(), "an operator's change did not finish")

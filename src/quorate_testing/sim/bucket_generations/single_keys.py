@@ -90,7 +90,7 @@ class SingleKeyChecker:
 
     def _delete_buckets(self, names: list[bytes], node: Node, reply: Reply) -> None:
         if names[0] in self._cluster.rings.newest.metadata.bucket_epochs.buckets:
-            reply(Admin({}))
+            reply(Admin())
         else:
             node.admin.delete_buckets(names, reply, 0)
 
@@ -133,7 +133,7 @@ class SingleKeyChecker:
                     and (found := [one.value for one in result.siblings]) != expected[name]
                 ):
                     wrong[f"{name} holds {found} instead of {expected[name]}"] = None
-                reply(Admin({}) if isinstance(result, GetResult) else result)
+                reply(Admin() if isinstance(result, GetResult) else result)
 
             node.get(GetRequest(*name, r=3), on_result)
 
@@ -153,4 +153,4 @@ def _has_writes_to_send(node: Node) -> bool:
 
 def put(request: PutRequest, node: Node, reply: Reply) -> None:
     """Send a put through the operator's interface, which retries it until it succeeds."""
-    node.put(request, lambda result: reply(Admin({}) if isinstance(result, PutResult) else result))
+    node.put(request, lambda result: reply(Admin() if isinstance(result, PutResult) else result))

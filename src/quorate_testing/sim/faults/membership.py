@@ -26,6 +26,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.interface.membership import Join, Leave, Region, Remedy, Removal, Replace, SetWeight, SwitchRegion
+from quorate.interface.reports.documents import PlanDocument
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import member_counts_by_region
 from quorate.metadata.placement.stages import FORCED_VERSION_JUMP
@@ -268,7 +269,7 @@ class MembershipChanges:
             self._count_outcome("level", "raised" if isinstance(reply, Admin) else "not raised")
 
         self._faults.scene.trace_action(fault, "membership", f"level raise at n{number}")
-        node.admin.raise_feature_level(replied)
+        node.admin.levels.raise_level(replied)
         self._inject_plan_faults(fault, number)
 
     def _begin_plan(
@@ -289,17 +290,17 @@ class MembershipChanges:
             alone = [by or name] if isinstance(change, Join | Replace) else []
             self._candidates.introduce(node, newcomers or alone)
 
-        def planned(reply: Admin | Failure) -> None:
+        def planned(reply: PlanDocument | Failure) -> None:
             if isinstance(reply, Failure):
                 self._count_outcome(kind, "refused as a plan")
             elif self._is_still_allowed(change, leaving):
-                text = f"{kind} {name}{f' by {by}' if by else ''} at n{number}, {reply.document['id']}"
+                text = f"{kind} {name}{f' by {by}' if by else ''} at n{number}, {reply.id}"
                 self._faults.scene.trace_action(fault, "membership", text)
                 self._commit_plan(fault, node, change, kind, leaving, reply)
             else:
                 self._count_outcome(kind, "withheld")
 
-        node.admin.plan(change, planned)
+        node.admin.plans.plan(change, planned)
 
     def _is_still_allowed(self, change: _Change, leaving: tuple[int, ...]) -> bool:
         """Planning asks the members for their sizes, and other faults may strike in the meantime."""
@@ -318,15 +319,15 @@ class MembershipChanges:
         change: _Change,
         kind: str,
         leaving: tuple[int, ...],
-        planned: Admin,
+        planned: PlanDocument,
     ) -> None:
         name = change.target.name if isinstance(change.target, Region) else change.target
-        plan = planned.document["id"]
+        plan = planned.id
         self._kinds_by_plan[plan] = kind
         copies = self._cluster.copies
         log = self.log
         loop = self._cluster.loop
-        moves = planned.document["copies"] > 0
+        moves = planned.copies > 0
         order = self._request_numbers_by_plan.get(plan, -1)
         first = order < 0
         if first:
@@ -352,7 +353,7 @@ class MembershipChanges:
             if isinstance(change, Removal) and change.stopped and self._advises_force(reply, name):
                 self._force_removal(fault, name, change.remedy)
 
-        node.admin.commit(change, plan, replied)
+        node.admin.plans.commit(change, plan, replied)
         self._inject_plan_faults(fault, node.ports.number)
 
     def _any_ready_node(self, fault: FaultInstance) -> tuple[int, Node | None]:
@@ -373,7 +374,7 @@ class MembershipChanges:
             self._count_outcome("abort", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
 
         self._faults.scene.trace_action(fault, "membership", "abort")
-        node.admin.abort(replied)
+        node.admin.plans.abort(replied)
 
     def _change_spare_bucket_ttl(self, fault: FaultInstance) -> None:
         _, node = self._any_ready_node(fault)
@@ -450,7 +451,7 @@ class MembershipChanges:
             self._count_outcome("stopped", "forced" if isinstance(reply, Admin) else "force refused")
 
         self._faults.scene.trace_action(fault, "membership", f"force --lost {lost} at n{number}")
-        node.admin.force([lost], replied, remedy=remedy)
+        node.admin.plans.force([lost], replied, remedy=remedy)
 
     def _move_member(self, fault: FaultInstance) -> None:
         """Restart a member at other addresses."""

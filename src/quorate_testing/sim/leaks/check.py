@@ -105,9 +105,9 @@ def _remove_everything(cluster: Cluster) -> None:
     metadata = cluster.rings.newest.metadata
     for name, entry in {ALL_BUCKETS: metadata.bucket_epochs.shared, **metadata.bucket_epochs.buckets}.items():
         if entry.staged is not None:
-            _ask(cluster, partial(admin.change_bucket_epoch, name, "cancel", entry.staged))
+            _ask(cluster, partial(admin.epochs.take, name, "cancel", entry.staged))
         if entry.previous is not None and admin.undo.versions().until_ms(name) is None:  # The others must expire.
-            _ask(cluster, partial(admin.change_bucket_epoch, name, "prune", 0))
+            _ask(cluster, partial(admin.epochs.take, name, "prune", 0))
     for name in _tables_of(metadata):
         if declared := [index.name for index in metadata.indexes.get(name, ())]:
             _ask(cluster, partial(nodes[0].indexes.change, IndexChange(name, drop=declared)))

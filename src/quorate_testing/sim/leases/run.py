@@ -18,6 +18,7 @@ from typing import Final
 
 from quorate.base.failure import Failure
 from quorate.interface.membership import Leave
+from quorate.interface.reports.documents import PlanDocument
 from quorate.interface.store import Admin
 from quorate_testing.sim.base.fault_kinds import FAILOVER
 from quorate_testing.sim.base.options import SimOptions
@@ -159,9 +160,9 @@ class LeaseSimulation(Phases[LeaseClients]):
         change = Leave(machine.own.name, stopped=True)
         version = node.view.version
 
-        def commit(plan: Admin | Failure) -> None:
+        def commit(plan: PlanDocument | Failure) -> None:
             if isinstance(plan, Admin):
-                node.admin.commit(change, plan.document["id"], lambda reply: None)
+                node.admin.plans.commit(change, plan.id, lambda reply: None)
 
         self._advance(CUT_MS)  # Let the tail drain. Otherwise the plan's survey would first elect a leader.
         self._repeat(self.load.read, leader, self._rng, READ_INTERVAL_MS, CUT_MS)
@@ -169,7 +170,7 @@ class LeaseSimulation(Phases[LeaseClients]):
         self._faults.scene.trace_action(None, FAILOVER, f"n{leader} is cut off beside its readers, and declared lost")
         self._cut_off(leader, "declared lost")
         self._advance(1.0)
-        node.admin.plan(change, commit)
+        node.admin.plans.plan(change, commit)
         for _ in range(int(CUT_MS)):
             if node.view.version == version:
                 self._advance(1.0)

@@ -15,6 +15,7 @@ from quorate.dynamo.versions.actor import epoch_of
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.membership import Join, Leave, MembershipChange, Region, Remedy
 from quorate.interface.merged_backups import Source
+from quorate.interface.reports.documents import PlanDocument
 from quorate.interface.store import Admin
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
@@ -90,7 +91,7 @@ class Operator:
         self.order(lambda node, reply: node.admin.set_bucket(name.encode(), changes, reply))
 
     def raise_level(self) -> None:
-        self.order(lambda node, reply: node.admin.raise_feature_level(reply))
+        self.order(lambda node, reply: node.admin.levels.raise_level(reply))
 
     def convert(self, name: str, conflicts: str) -> None:
         """Change a bucket's `conflicts`, and retry if a fault makes the cluster abort the change.
@@ -114,7 +115,7 @@ class Operator:
                 unanswered.append(node)
                 node.admin.set_bucket(name.encode(), changes, answered)
             elif not any(machine.node in unanswered for machine in self._cluster.machines.values()):
-                reply(Admin({}))
+                reply(Admin())
 
         self.order(give)
 
@@ -125,7 +126,7 @@ class Operator:
 
         def seal(node: Node, _: Node, reply: Reply) -> None:
             unapplied = Failure("unavailable", "a store lacks the last writes of its replica groups")
-            node.consensus.backup_pause.seal(lambda lacking: reply(unapplied if lacking else Admin({})))
+            node.consensus.backup_pause.seal(lambda lacking: reply(unapplied if lacking else Admin()))
 
         for number in self._cluster.awaited_members():
             node = self._cluster.machines[number].node
@@ -157,7 +158,7 @@ class Operator:
         for number in self._cluster.awaited_members():
             node = self._cluster.machines[number].node
             assert node is not None
-            self.order(lambda _, reply, node=node: node.admin.begin_restore(bucket.encode(), epoch, reply))  # type: ignore[misc]
+            self.order(lambda _, reply, node=node: node.admin.restores.begin(bucket.encode(), epoch, reply))  # type: ignore[misc]
 
     def restore(self, bucket: str, backup: Backup, pages: PageSet | None = None) -> None:
         source = self._sources.pop(bucket, None)
@@ -180,9 +181,9 @@ class Operator:
             members = cluster.ring.members
             left = [member.number for member in members if member.region != region]
             if len(left) == len(members):
-                reply(Admin({}))
+                reply(Admin())
             elif 2 * len(lost) >= len(members) or not host_votes(members).is_majority(left):
-                node.admin.force([member.name for member in lost], reply, remedy=ACCEPT_PARTIAL_TRANSACTIONS)
+                node.admin.plans.force([member.name for member in lost], reply, remedy=ACCEPT_PARTIAL_TRANSACTIONS)
             else:
                 _plan_and_commit(
                     node,
@@ -197,7 +198,7 @@ class Operator:
 
         def join(node: Node, reply: Reply) -> None:
             if any(member.region == region for member in self._cluster.ring.members):
-                reply(Admin({}))
+                reply(Admin())
             else:
                 self._candidates.introduce(node, names)
                 _plan_and_commit(node, Join(Region(region)), reply)
@@ -209,7 +210,7 @@ class Operator:
 
         def join(node: Node, reply: Reply) -> None:
             if any(member.name == name for member in self._cluster.ring.members):
-                reply(Admin({}))
+                reply(Admin())
             else:
                 self._candidates.introduce(node, [name])
                 _plan_and_commit(node, Join(name), reply)
@@ -221,7 +222,7 @@ class Operator:
             if any(member.number == number for member in self._cluster.ring.members):
                 _plan_and_commit(node, Leave(self._cluster.machines[number].own.name), reply)
             else:
-                reply(Admin({}))
+                reply(Admin())
 
         self.order(leave)
 
@@ -238,10 +239,10 @@ class Operator:
 
 
 def _plan_and_commit(node: Node, change: MembershipChange, reply: Reply) -> None:
-    def planned(plan: Admin | Failure) -> None:
+    def planned(plan: PlanDocument | Failure) -> None:
         if isinstance(plan, Failure):
             reply(plan)
         else:
-            node.admin.commit(change, plan.document["id"], reply)
+            node.admin.plans.commit(change, plan.id, reply)
 
-    node.admin.plan(change, planned)
+    node.admin.plans.plan(change, planned)

@@ -158,7 +158,7 @@ class TableSimulation(Phases[TableLoad]):
 
     def _declare_indexes(self, change: IndexChange) -> None:
         def give(node: Node, reply: Reply) -> None:
-            node.indexes.change(change, lambda result: reply(result if isinstance(result, Failure) else Admin({})))
+            node.indexes.change(change, lambda result: reply(result if isinstance(result, Failure) else Admin()))
 
         self._operator.order(give)
         self._await_operator_requests()

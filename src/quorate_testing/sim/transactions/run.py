@@ -184,7 +184,9 @@ class TransactionSimulation(Phases[Load]):
             for name, one in buckets
             if one.uses_consensus and not name.decode().endswith(FORCE_BUCKET_SUFFIX)
         ]
-        node.admin.force([node.view.names[number] for number in lost], replies.append, remedy=Remedy(tuple(others)))
+        node.admin.plans.force(
+            [node.view.names[number] for number in lost], replies.append, remedy=Remedy(tuple(others))
+        )
         self.wait(lambda: bool(replies), "a forced ring change was never answered")
         self.load.table.count("force done" if isinstance(replies[0], Admin) else "force refused")
         held = [node.storage.registers.held(cluster.locate(*split_name(key.encode()))).register for key in keys]

@@ -18,6 +18,7 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.members import Member
 from quorate.interface.membership import AlignWorkers
+from quorate.interface.reports.documents import PlanDocument
 from quorate.interface.store import Admin
 from quorate.metadata.placement.pin_sizes import LARGE_BYTES_MIN
 from quorate.node.node import Node
@@ -71,14 +72,14 @@ class WorkerSimulation(Phases[DatabaseClients]):
     def _align(self, node: Node, reply: Reply) -> None:
         """Commit plans until nothing is left to copy, because the operator aborts some."""
 
-        def planned(plan: Admin | Failure) -> None:
-            if isinstance(plan, Admin) and plan.document["copies"]:
+        def planned(plan: PlanDocument | Failure) -> None:
+            if isinstance(plan, Admin) and plan.copies:
                 self.load.table.count("alignments")
-                node.admin.commit(AlignWorkers(), plan.document["id"], lambda reply: None)
+                node.admin.plans.commit(AlignWorkers(), plan.id, lambda reply: None)
             else:
                 reply(plan)
 
-        node.admin.plan(AlignWorkers(), planned)
+        node.admin.plans.plan(AlignWorkers(), planned)
 
     def _heal(self) -> None:
         """Let the cluster settle. Faults stop many plans, so then one more runs to its end, under load."""

@@ -9,10 +9,11 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketTable
+from quorate.interface.calls.members import ForceRemoval
 from quorate.interface.membership import Join, Leave, MembershipChange, Region, Relocate, Remedy, Replace, SetWeight
-from quorate.interface.reports.documents import hints_document
-from quorate.interface.store import Admin
+from quorate.interface.reports.documents import ClusterDocument, hints_document
 from tests.support.protocols.http_session import Session, run
+from tests.support.protocols.partial_replies import typed
 
 
 def test_bucket_properties_can_be_read_and_changed_over_http() -> None:
@@ -118,11 +119,11 @@ def test_the_http_api_returns_the_state_of_the_cluster() -> None:
         assert [member["name"] for member in ring["members"]] == ["n1", "n2", "n3"]
         assert len((await http.get("/v1/cluster/members")).json()["members"]) == 3
         assert (await http.get("/v1/cluster/transfers")).json()["plan"] is None
-        assert (await http.get("/v1/cluster/repair")).json() == {"state": "idle"}
-        assert (await http.get("/v1/cluster/staleness")).json() == {"bucket": None, "ready": False}
+        assert (await http.get("/v1/cluster/repair")).json()["state"] == "idle"
+        assert (await http.get("/v1/cluster/staleness")).json()["bucket"] is None
         assert (await http.get("/v1/cluster/staleness?bucket=carts")).json()["bucket"] == "carts"
         assert (await http.get("/v1/cluster/staleness?bucket=a%3Ab")).status == 400
-        assert (await http.get("/v1/where/carts/a%2Fb")).json() == {"bucket": "carts", "key": "a/b"}
+        assert (await http.get("/v1/where/carts/a%2Fb")).json().items() >= {"bucket": "carts", "key": "a/b"}.items()
         http.store.fail_next = [Failure("unavailable", "no majority")]
         assert (await http.get("/v1/cluster")).status == 503
 
@@ -138,7 +139,7 @@ def test_the_hints_report_shows_an_unreachable_node_as_null_not_as_empty() -> No
             {"name": "n3", "report": {"state": "unreachable"}},
         ]
     }
-    document = hints_document(status)
+    document = hints_document(typed(ClusterDocument, status)).document
     assert (document["hints"], document["bytes"], document["homes"]) == (3, 8, {"n3": {"hints": 3, "bytes": 8}})
     assert document["nodes"]["n3"] is None
 
@@ -161,7 +162,7 @@ def test_a_change_of_membership_is_planned_and_then_committed(
         http.store.data.candidates = ["n4"]
         planned = await http.post(f"/v1/cluster/{kind}", fields)
         assert planned.status == 200
-        assert http.store.requests == [change]
+        assert [call.change.change() for call in http.store.requests] == [change]
         assert http.store.data.plan is None, "a plan changes nothing"
         wrong = await http.post(f"/v1/cluster/{kind}", {**fields, "commit": "feedbeef"})
         assert wrong.status == 409
@@ -176,7 +177,9 @@ def test_a_change_of_membership_is_planned_and_then_committed(
 def test_one_membership_plan_covers_a_whole_region(kind: Any) -> None:
     async def story(http: Session) -> None:
         await http.post(f"/v1/cluster/{kind}", {"region": "us"})
-        assert http.store.requests == [(Join if kind == "join" else Leave)(Region("us"))]
+        assert [call.change.change() for call in http.store.requests] == [
+            (Join if kind == "join" else Leave)(Region("us"))
+        ]
 
     run(story)
 
@@ -241,7 +244,7 @@ def test_committing_a_forced_ring_must_name_the_same_buckets_to_delete_as_its_pr
         assert (await http.post("/v1/cluster/force", {**request, "commit": other["id"]})).status == 409
         planned = (await http.post("/v1/cluster/force", request)).json()
         assert (await http.post("/v1/cluster/force", {**request, "commit": planned["id"]})).status == 202
-        assert http.store.requests[-1] == ("force", "n2", Remedy(("b",)))
+        assert http.store.requests[-1] == ForceRemoval(["n2"], remedy=Remedy(("b",)))
 
     run(story)
 
@@ -254,7 +257,7 @@ def test_a_repair_is_previewed_and_then_committed(fields: dict[str, str], bucket
         other = {"bucket": "other", "commit": planned["id"]}
         assert (await http.post("/v1/cluster/repair", other)).status == 409
         begun = await http.post("/v1/cluster/repair", {**fields, "commit": planned["id"]})
-        assert (begun.status, begun.json()) == (202, {"state": "done"})
+        assert (begun.status, begun.json()["state"]) == (202, "done")
         assert http.store.repaired == [bucket]
         assert (await http.post("/v1/cluster/repair", {"bucket": "a:b"})).status == 400
 
@@ -289,7 +292,7 @@ def test_a_fenced_or_stopping_node_reports_that_it_is_alive_but_not_ready() -> N
 
 def test_a_document_from_a_newer_node_is_passed_on_with_its_unknown_fields() -> None:
     async def story(http: Session) -> None:
-        http.store.admin.status = lambda reply: reply(Admin({"new": {"field": 1}}))  # type: ignore[method-assign]
-        assert (await http.get("/v1/cluster")).json() == {"new": {"field": 1}}
+        http.store.call = lambda call, reply: reply(typed(ClusterDocument, {"new": {"field": 1}}))
+        assert (await http.get("/v1/cluster")).json()["new"] == {"field": 1}
 
     run(story)

@@ -163,7 +163,7 @@ def test_a_subscription_outlasts_the_rise_of_the_level() -> None:
     subscriber = cluster.client(2, "SUBSCRIBE news")
     publisher = cluster.client(1)
     assert publisher.call("PUBLISH news first") == 1
-    cluster.nodes[3].admin.raise_feature_level(lambda result: None)
+    cluster.nodes[3].admin.levels.raise_level(lambda result: None)
     for number in range(100):
         publisher.call(f"PUBLISH news {number}")
     assert texts(subscriber) == ["first", *map(str, range(100))]

@@ -162,7 +162,7 @@ def test_a_flush_spares_read_only_buckets_running_loads_and_rollback_data(comman
     client, node = client_with_large_buckets(clients), clients.cluster.nodes[1]
 
     def step(name: Any, staged: int = 0) -> Any:
-        return clients.cluster.call(partial(node.admin.change_bucket_epoch, b"carts", name, staged)).document
+        return clients.cluster.call(partial(node.admin.epochs.take, b"carts", name, staged)).document
 
     step("swap", step("stage")["staged"])
     client.together(*[("SET", f"carts:{number}", 2) for number in range(2 * LARGE_BUCKET_KEYS // 3)])

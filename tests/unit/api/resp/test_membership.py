@@ -9,12 +9,23 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.api.resp.commands.native.member_changes import CHANGE_BYTES_MAX, NAME_BYTES_MAX
 from quorate.base.failure import Failure
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import Side, StagedRing, staged
-from quorate.interface.membership import Join, Leave, Region, Relocate, Remedy, RenameRegion, Replace, SetWeight
+from quorate.interface.calls.members import CHANGE_BYTES_MAX, PlanChange
+from quorate.interface.membership import (
+    NAME_BYTES_MAX,
+    ChangeRequest,
+    Join,
+    Leave,
+    Region,
+    Relocate,
+    Remedy,
+    RenameRegion,
+    Replace,
+    SetWeight,
+)
 from quorate.metadata.contents import read_ring
 from quorate.metadata.placement.stages import abort, begin_plan, next_stage
 from tests.support.protocols.fake_store import members_with_ports
@@ -40,7 +51,7 @@ def test_a_membership_plan_can_be_previewed_started_and_aborted() -> None:
     session = Session()
     session.store.data.candidates.append("n4")
     planned = json.loads(session.call("KV.PLAN", json.dumps(JOIN_CHANGE)))
-    assert session.store.requests == [Join("n4")]
+    assert session.store.requests == [PlanChange(ChangeRequest("join", "n4"))]
     assert json.loads(session.call("KV.TRANSFERS"))["plan"] is None
     begun = json.loads(session.call("KV.COMMIT", planned["id"], json.dumps(JOIN_CHANGE)))
     assert begun["plan"] == planned["id"]
@@ -69,7 +80,8 @@ def test_every_field_of_a_membership_change_reaches_the_store(sent, change) -> N
     session.store.fail_next = [Failure("unavailable", "no majority answers")] * 2
     session.call("KV.PLAN", json.dumps(sent))
     session.call("KV.COMMIT", "abc", json.dumps(sent))
-    assert session.store.requests == [change, (change, "abc")]
+    planned, committed = session.store.requests
+    assert (planned.change.change(), committed.change.change(), committed.plan_id) == (change, change, "abc")
 
 
 def test_members_are_listed_and_lost_ones_can_be_forced_out() -> None:

@@ -19,16 +19,7 @@ from quorate.node.available.leases.messages import LeaseEnd
 from quorate.node.common.parts.messages import FarWrite
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.membership_cluster import MembershipCluster
-from tests.support.clusters.redis_cluster import (
-    EU,
-    US,
-    RedisCluster,
-    Regions,
-    hold_back,
-    on_key,
-    send,
-    tagged_cluster,
-)
+from tests.support.clusters.redis_cluster import EU, US, RedisCluster, Regions, hold_back, on_key, send, tagged_cluster
 from tests.support.protocols.resp_session import Session
 from tests.support.scenarios.pop_faults import faults_of
 
@@ -291,8 +282,8 @@ def test_a_leaving_node_puts_an_undelivered_element_back_before_it_exits() -> No
     cluster, client, let_go = start_stalled_put_back()
     change = Leave(f"n{cluster.fallback}")
     node = cluster.nodes[cluster.second]
-    plan = cluster._call(partial(node.admin.plan, change)).document
-    cluster._call(partial(node.admin.commit, change, plan["id"]))
+    plan = cluster._call(partial(node.admin.plans.plan, change)).document
+    cluster._call(partial(node.admin.plans.commit, change, plan["id"]))
     cluster.world.run(30_000)
     assert not cluster.nodes[cluster.fallback].view.is_member
     let_go()

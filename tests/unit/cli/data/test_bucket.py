@@ -11,6 +11,7 @@ import pytest
 from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.reports.buckets import show_properties
 from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
 from tests.unit.cli.scripted_cluster import ScriptedCluster, encode_json_reply, report_with_plan, report_without_plan
 
@@ -24,7 +25,7 @@ class ScriptedBuckets(ScriptedCluster):
 
     def __init__(self) -> None:
         super().__init__()
-        self.property_replies: list[dict[str, Any] | str] = [THREE_REPLICAS.with_pending_change(THREE_REPLICAS)]
+        self.property_replies: list[dict[str, Any] | str] = [show_properties(THREE_REPLICAS, THREE_REPLICAS).document]
         self.reports: list[dict[str, int]] = []
         """The member's reports in KV.STATUS, in order. The last one is repeated."""
 
@@ -103,8 +104,8 @@ def test_bucket_set_waits_for_a_change_that_moves_data(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.property_replies = [
-        ONE_REPLICA.with_pending_change(THREE_REPLICAS),
-        THREE_REPLICAS.with_pending_change(THREE_REPLICAS),
+        show_properties(ONE_REPLICA, THREE_REPLICAS).document,
+        show_properties(THREE_REPLICAS, THREE_REPLICAS).document,
     ]
     cluster.transfers = [
         report_with_plan(2, "p", buckets=[QUORUM_CHANGE]),
@@ -122,7 +123,7 @@ def test_a_change_to_conflicts_none_succeeds_only_when_every_member_uses_it(
 ) -> None:
     monkeypatch.setattr("quorate.cli.data.bucket.CONFIRMATION_S", patience_s)
     none = BucketProperties(conflicts="none", strict=True)
-    cluster.property_replies = [THREE_REPLICAS.with_pending_change(none), none.with_pending_change(none)]
+    cluster.property_replies = [show_properties(THREE_REPLICAS, none).document, show_properties(none, none).document]
     cluster.transfers = [report_with_plan(2, "p", buckets=[QUORUM_CHANGE]), report_without_plan(4)]
     cluster.reports = [{"ring_version": 2}, {}, last]
     assert run_bucket_command(cluster, "set", "carts", "conflicts=none", "--yes") == code
@@ -132,7 +133,7 @@ def test_a_change_to_conflicts_none_succeeds_only_when_every_member_uses_it(
 def test_the_no_wait_option_prints_the_pending_properties(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.property_replies = [ONE_REPLICA.with_pending_change(THREE_REPLICAS)]
+    cluster.property_replies = [show_properties(ONE_REPLICA, THREE_REPLICAS).document]
     assert run_bucket_command(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
     said = capfd.readouterr()
@@ -143,8 +144,8 @@ def test_an_aborted_change_is_reported_as_a_failure(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.property_replies = [
-        ONE_REPLICA.with_pending_change(THREE_REPLICAS),
-        ONE_REPLICA.with_pending_change(ONE_REPLICA),
+        show_properties(ONE_REPLICA, THREE_REPLICAS).document,
+        show_properties(ONE_REPLICA, ONE_REPLICA).document,
     ]
     cluster.transfers = [report_with_plan(2, "p", buckets=[QUORUM_CHANGE]), report_without_plan(3)]
     assert run_bucket_command(cluster, "set", "carts", "n=3") == 1
@@ -156,7 +157,7 @@ def test_bucket_set_waits_for_another_change_in_progress_but_fails_on_invalid_in
 ) -> None:
     cluster.property_replies = [
         f"{PLAN_RUNNING_TEXT} p is under way",
-        THREE_REPLICAS.with_pending_change(THREE_REPLICAS),
+        show_properties(THREE_REPLICAS, THREE_REPLICAS).document,
     ]
     cluster.transfers = [report_with_plan(2, "p", joining=[], buckets=[QUORUM_CHANGE]), report_without_plan(3)]
     assert run_bucket_command(cluster, "set", "carts", "n=3") == 0

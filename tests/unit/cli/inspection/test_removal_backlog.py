@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from quorate.cli.inspection.problems import problems_of
+from quorate.interface.reports.documents import ClusterDocument
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.status_documents import status_document
 
 
 def problems_with_backlogs(**backlogs: int) -> list[str]:
     reports = {name: {"sweep": {"backlog": count}} for name, count in backlogs.items()}
-    return problems_of(status_document(reports | {"older": {"sweep": {}}}))
+    return problems_of(typed(ClusterDocument, status_document(reports | {"older": {"sweep": {}}})))
 
 
 def test_status_shows_the_removal_backlog_with_its_size_and_its_nodes() -> None:

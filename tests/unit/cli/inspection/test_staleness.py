@@ -9,7 +9,9 @@ import pytest
 
 from quorate.cli.inspection.staleness import share_text, staleness_text
 from quorate.cli.main import run
+from quorate.interface.reports.documents import StalenessDocument
 from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.scripted_node import ScriptedNode
 
 ZERO_LATENCIES = {"p50": 0.0, "p99": 0.0, "p999": 0.0}
@@ -82,13 +84,18 @@ def test_a_probability_is_rounded_down_and_never_exceeds_what_was_measured(
 
 def test_status_summarises_the_staleness_of_the_current_quorums_in_one_line() -> None:
     expected = "n=3 r=1 w=1: 40% of reads fresh immediately after the ack, 99.2% within 1 ms, >99.97% within 10 ms"
-    assert staleness_text(staleness_document()) == expected
+    assert staleness_text(typed(StalenessDocument, staleness_document())) == expected
     sure = "n=3 r=2 w=2: every read sees every acknowledged write, unless a fallback replaces a replica"
-    assert staleness_text(staleness_document(2, 2)) == sure
-    assert staleness_text(UNMEASURED_DOCUMENT) == "n=3 r=1 w=1: not enough measurements yet (12 of 1000)"
-    assert staleness_text({**UNMEASURED_DOCUMENT, "r": 2, "w": 2}) == sure, "that needs no measurement"
+    assert staleness_text(typed(StalenessDocument, staleness_document(2, 2))) == sure
     assert (
-        staleness_text({**staleness_document(), "configurations": [], "replicas": 2})
+        staleness_text(typed(StalenessDocument, UNMEASURED_DOCUMENT))
+        == "n=3 r=1 w=1: not enough measurements yet (12 of 1000)"
+    )
+    assert staleness_text(typed(StalenessDocument, {**UNMEASURED_DOCUMENT, "r": 2, "w": 2})) == sure, (
+        "that needs no measurement"
+    )
+    assert (
+        staleness_text(typed(StalenessDocument, {**staleness_document(), "configurations": [], "replicas": 2}))
         == "n=3 r=1 w=1: there are only 2 replicas"
     )
 

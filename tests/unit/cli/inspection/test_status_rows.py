@@ -12,6 +12,8 @@ from quorate.cli.inspection.problems import problems_of
 from quorate.cli.main import run
 from quorate.cli.output.hosts import addresses_text
 from quorate.interface.reports.activity import NodeLoad, TopDocument
+from quorate.interface.reports.documents import ClusterDocument
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.scripted_cluster import encode_json_reply, report_without_plan
 from tests.unit.cli.scripted_node import ScriptedNode
 from tests.unit.cli.status_documents import status_document
@@ -69,7 +71,7 @@ def test_a_worker_in_trouble_is_listed_below_its_host_which_comes_first(show, re
 @pytest.mark.parametrize("report", [DOWN, {"disk_free_fraction": 0.01}, {"partitions_being_filled": 3}])
 def test_a_problem_of_a_whole_host_takes_one_line_and_one_row(show, report):
     document = status_with(dict.fromkeys(WORKERS[16:], report))
-    (line,) = problems_of(document)
+    (line,) = problems_of(typed(ClusterDocument, document))
     assert "h3 " in line
     assert list(rows_of(show(document, "status"))) == ["h3", "h1", "h2"]
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from quorate.cli.inspection.problems import problems_of
+from quorate.interface.reports.documents import ClusterDocument
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.status_documents import status_document
 
 HEALTHY_REPORT = {
@@ -16,7 +18,7 @@ HEALTHY_REPORT = {
 
 
 def problem_lines(report):
-    return problems_of(status_document({"n1": report}))
+    return problems_of(typed(ClusterDocument, status_document({"n1": report})))
 
 
 @pytest.mark.parametrize(

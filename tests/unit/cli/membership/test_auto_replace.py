@@ -24,11 +24,6 @@ def test_invalid_arguments_are_refused(node, capfd, arguments):
     assert capfd.readouterr().out == ""
 
 
-def test_an_older_node_is_explained(node, capfd):
-    assert run(["auto-replace", "--node", node(b"-ERR unknown command 'KV.AUTOREPLACE'\r\n").address]) == 1
-    assert "Upgrade all nodes" in capfd.readouterr().err
-
-
 def test_a_word_in_place_of_the_delay_gets_an_example(node, capfd):
     assert run(["auto-replace", "on", "--node", node(reply(delay_s=1)).address]) == 2
     assert "`quorate auto-replace 30m`, or off" in capfd.readouterr().err

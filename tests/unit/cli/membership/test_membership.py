@@ -15,8 +15,12 @@ from quorate.cli.connections import cluster_link
 from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
+from quorate.interface.calls.members import ListMembers, PlanChange
+from quorate.interface.membership import ChangeRequest
+from quorate.interface.reports.documents import MembersDocument
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.processes.free_ports import held_port
+from tests.support.protocols.partial_replies import filled, typed
 from tests.unit.cli.scripted_cluster import (
     CLUSTER_ID,
     JOIN_CHANGE,
@@ -64,7 +68,7 @@ def test_plan_only_shows_the_plan_and_changes_nothing(
         in out
     )
     assert "warning: mind this" in out
-    assert cluster.sent(b"KV.PLAN") == [[b"KV.PLAN", json.dumps(JOIN_CHANGE).encode()]]
+    assert [json.loads(change) for _, change in cluster.sent(b"KV.PLAN")] == [JOIN_CHANGE]
     assert not cluster.commits
     assert run_command(cluster, "join", "n4", "--plan-only", "--json") == 0
     assert json.loads(capfd.readouterr().out)["id"] == "p1"
@@ -94,12 +98,12 @@ def test_a_plan_that_cannot_finish_is_not_started(cluster: ScriptedCluster, capf
     ("arguments", "change"),
     [
         (["leave", "n1", "--stopped"], {"kind": "leave", "node": "n1", "stopped": True}),
-        (["leave", "n1"], {"kind": "leave", "node": "n1", "stopped": False}),
-        (["replace", "n1", "--by", "n9"], {"kind": "replace", "node": "n1", "by": "n9", "stopped": False}),
+        (["leave", "n1"], {"kind": "leave", "node": "n1"}),
+        (["replace", "n1", "--by", "n9"], {"kind": "replace", "node": "n1", "by": "n9"}),
         (["weight", "n1", "3"], {"kind": "weight", "node": "n1", "weight": 3}),
-        (["relocate", "n1", "--zone", "b"], {"kind": "relocate", "node": "n1", "host": "", "zone": "b"}),
+        (["relocate", "n1", "--zone", "b"], {"kind": "relocate", "node": "n1", "zone": "b"}),
         (["join", "--region", "us"], {"kind": "join", "region": "us"}),
-        (["leave", "--region", "us"], {"kind": "leave", "region": "us", "stopped": False}),
+        (["leave", "--region", "us"], {"kind": "leave", "region": "us"}),
     ],
 )
 def test_each_membership_command_requests_the_matching_change(
@@ -361,13 +365,13 @@ def test_force_requires_typing_a_specific_confirmation_word(
     cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str], typed: str, code: int
 ) -> None:
     terminal.append(typed)
-    cluster.transfers = [{**report_without_plan(1 << 20), "forced": True}]
+    cluster.transfers = [{**report_without_plan(1 << 20), "forced": 1}]
     assert run_command(cluster, "force", "--lost", "n2", "--lost", "n3") == code
     out, err = capfd.readouterr()
     assert "THIS CAN LOSE ACKNOWLEDGED WRITES" in err
     assert "The cluster continues without n2, n3, on n1." in err
     assert "bucket 'b' is lost" in err
-    assert cluster.sent(b"KV.FORCE")[1:] == ([] if code else [[b"KV.FORCE", b'["n2", "n3"]']])
+    assert cluster.sent(b"KV.FORCE")[1:] == ([] if code else [[b"KV.FORCE", b'["n2","n3"]']])
     assert ("forced" in out) == (code == 0)
 
 
@@ -443,13 +447,13 @@ def test_the_cli_retries_the_given_address_between_attempts_at_unreachable_membe
     def ask(*_: object) -> str:
         version = 2 if len(tried) > 1 else 1
         members = [{"client_address": f"10.0.0.{n}:1"} for n in range(30)]
-        return json.dumps({"ring_version": version, "members": members})
+        return json.dumps(filled(MembersDocument, {"ring_version": version, "members": members}))
 
     monkeypatch.setattr(Link, "_connect_to", connect_to)
     monkeypatch.setattr(Link, "_ask", ask)
     with cluster_link.ClusterLink("forwarded:1", None) as link:
         link.learn_members()
-        link.until(lambda _: True, "KV.TRANSFERS", 2)
+        link.until(lambda _: True, ListMembers(), 2)
     assert tried == ["forwarded:1", "10.0.0.0:1", "forwarded:1"]
 
 
@@ -458,11 +462,11 @@ def test_a_change_during_a_cut_between_regions_fails_at_the_first_member(monkeyp
     cluster = SmallCluster(6, regions=("eu", "us"))
     cluster.isolate(2, 4, 6)
     refusal = cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"ttl": "5"}, reply))
-    members = {"members": [{"client_address": "other:1"}]}
+    members = typed(MembersDocument, {"members": [{"client_address": "other:1"}]})
     document = MagicMock(side_effect=[members, Unavailable(refusal.message), {}])
     monkeypatch.setattr(Link, "_connect_to", MagicMock())
-    monkeypatch.setattr(Link, "document", document)
+    monkeypatch.setattr(Link, "call", document)
     with cluster_link.ClusterLink("first:1", None) as link:
         link.learn_members()
         with pytest.raises(Unavailable):
-            link.ask_any_member("KV.PLAN", "{}")
+            link.ask_any_member(PlanChange(ChangeRequest("align")))

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.cli.membership.transfers import change_text, describe_waits, has_taken_effect, plan_progress
+from quorate.cli.membership import transfers
+from quorate.cli.membership.transfers import change_text, describe_waits, plan_progress
+from quorate.interface.membership import ChangeRequest
+from quorate.interface.reports.documents import MembersDocument, PlanDocument, TransfersDocument
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.scripted_cluster import JOIN_CHANGE, report_with_plan
 
 
@@ -15,22 +19,31 @@ def test_a_plan_shows_its_slowest_job() -> None:
         {**job, "node": "n5", "done": 60 << 20, "seconds_left": 60},
         {**job, "node": "n1", "done": 0, "seconds_left": 120, "name": "backup"},
     ]
-    shown = plan_progress(report_with_plan(2, "p", jobs=jobs))
+    shown = plan_progress(typed(TransfersDocument, report_with_plan(2, "p", jobs=jobs)))
     assert shown == (0.25, "n4: 30.0 MiB of 120.0 MiB, 1.0 MiB/s, 1.5 min left")
 
 
 def test_a_plan_without_jobs_shows_its_partitions_and_what_it_waits_for() -> None:
-    assert plan_progress(report_with_plan(2, "p", left=50)) == (0.75, "stage 1 of 2, n4 to be filled")
-    assert plan_progress(report_with_plan(3, "p", "read new"))[0] == 1.0
+    assert plan_progress(typed(TransfersDocument, report_with_plan(2, "p", left=50))) == (
+        0.75,
+        "stage 1 of 2, n4 to be filled",
+    )
+    assert plan_progress(typed(TransfersDocument, report_with_plan(3, "p", "read new")))[0] == 1.0
 
 
 def test_long_lists_of_partitions_are_shortened() -> None:
     long = report_with_plan(2, "p", left=50)
     long["members"][1]["waits_for"][0]["partitions"] = "0 3 6 9 12 " * 50
-    (_, wait) = describe_waits(long)
+    (_, wait) = describe_waits(typed(TransfersDocument, long))
     assert wait.startswith("n4: partitions 0 3 6")
     assert "… from n1" in wait
     assert len(wait) < 120
+
+
+def has_taken_effect(change, plan, members) -> bool:
+    return transfers.has_taken_effect(
+        ChangeRequest(**change), typed(PlanDocument, plan), typed(MembersDocument, members)
+    )
 
 
 def test_the_member_list_shows_whether_a_membership_change_has_taken_effect() -> None:
@@ -68,5 +81,8 @@ def test_a_running_plan_names_whole_hosts_and_no_unchanged_settings() -> None:
         "members": [{"name": name} for name in ("h3.1", "h3.2", "h4.1", "h4.2")],
         "buckets": [{"bucket": "redis-db-1", "before": together, "after": together}],
     }
-    assert change_text(align) == "databases or buckets move"
-    assert change_text(align | {"joining": ["h4.1", "h4.2"], "leaving": ["h3.2"]}) == "h4 joins, h3.2 leaves"
+    assert change_text(typed(TransfersDocument, align)) == "databases or buckets move"
+    assert (
+        change_text(typed(TransfersDocument, align | {"joining": ["h4.1", "h4.2"], "leaving": ["h3.2"]}))
+        == "h4 joins, h3.2 leaves"
+    )

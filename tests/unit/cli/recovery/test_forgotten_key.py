@@ -9,24 +9,25 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.connections.link import Cluster
 from quorate.cli.main import run
 from quorate.cli.recovery import backup
+from quorate.interface.calls.backups import CheckEncrypted, Encryption
 
 
 @pytest.mark.extended
 def test_a_new_host_writes_no_plaintext_beside_another_hosts_encrypted_backups(monkeypatch, tmp_path, capsys):
-    answers = {"new": False, "down": Unavailable("down"), "old release": CallerError("usage"), "h1": True}
+    answers = {"new": False, "down": Unavailable("down"), "in memory": CallerError("no files"), "h1": True}
     sent = []
 
     def route(cluster, member):
-        def document(*words):
-            sent.append(words[1])
-            if isinstance(answer := answers[member["name"]], Exception):
+        def call(asked):
+            sent.append(type(asked))
+            if isinstance(answer := answers[member.name], Exception):
                 raise answer
-            return {"encrypted": answer}
+            return Encryption(answer)
 
-        return SimpleNamespace(link=lambda timeout_s: nullcontext(SimpleNamespace(document=document)))
+        return SimpleNamespace(link=lambda timeout_s: nullcontext(SimpleNamespace(call=call)))
 
-    monkeypatch.setattr(backup, "routed_members", lambda cluster: [{"name": name} for name in answers])
+    monkeypatch.setattr(backup, "routed_members", lambda cluster: [SimpleNamespace(name=name) for name in answers])
     monkeypatch.setattr(Cluster, "at", route)
     assert run(["backup", str(tmp_path)]) == 1
-    assert sent == ["ENCRYPTED"] * 4
+    assert sent == [CheckEncrypted] * 4
     assert "on h1. Add --key-file" in capsys.readouterr().out

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import storage_key
@@ -21,12 +22,14 @@ from quorate.cli.recovery.restore_checks import (
     report_revived_buckets,
 )
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.interface.calls.restores import RestoreTarget
 from quorate.server.backups.parts import Backup, Part
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 from quorate.values.transactions.traces import ANY, WRITTEN
 from tests.support.clusters.bootstrap_cluster import set_bucket
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.partial_replies import typed
 
 
 def check_regional_restore(regions: set[str], traces: dict[bytes, int], copied: bool = False, **state: Any) -> None:
@@ -45,7 +48,9 @@ def check_regional_restore(regions: set[str], traces: dict[bytes, int], copied: 
         for name, number in members.items()
     }
     backup = Backup("id", Path(), parts, {}, traces=traces)
-    PartialTransactionChecks(backup, b"", SkippedBuckets(metadata, state, resumes=False), accepted=False).check_backup()
+    PartialTransactionChecks(
+        backup, b"", SkippedBuckets(metadata, typed(RestoreTarget, state), resumes=False), accepted=False
+    ).check_backup()
 
 
 @pytest.mark.slow
@@ -66,18 +71,18 @@ def test_a_merging_restore_refuses_to_load_only_one_of_two_buckets_that_share_tr
         check_regional_restore({"eu", "us"}, {b"eu": ANY, b"us": ANY}, read_only=[b"us".hex()])
 
 
-def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
+def backup_and_state(**more: Any) -> tuple[Backup, RestoreTarget]:
     """Return a backup that was taken at Unix time 0, and its cluster's reply to `KV.RESTORE BEGIN`."""
     cluster = SmallCluster()
     node = cluster.nodes[1]
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(node.view.metadata).hex(), [], False, 0, [])
-    state = cluster.call(lambda reply: node.admin.begin_restore(b"", 0, reply)).document
+    state = cluster.call(lambda reply: node.admin.restores.begin(b"", 0, reply))
     return Backup("19700101T000000Z", Path(), {"n1": part}, {}, **more), state
 
 
 def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_keys() -> None:
     backup, _ = backup_and_state(traces={b"bank": WRITTEN})
-    left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
+    left_out = SkippedBuckets(backup.newest.cluster(), None, resumes=False)
     whole = PartialTransactionChecks(backup, b"copy", left_out, accepted=False)
     assert whole.must_be_whole(b"bank") and not whole.must_be_whole(b"carts")
     whole.check_result(0)
@@ -88,7 +93,7 @@ def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_
 
 def check_table_restore(new_name: bytes, *unselected: bytes) -> None:
     backup, _ = backup_and_state(traces={b"dynamodb.orders": ANY}, unselected_sharing=set(unselected))
-    left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
+    left_out = SkippedBuckets(backup.newest.cluster(), None, resumes=False)
     PartialTransactionChecks(backup, new_name, left_out, accepted=False).check_backup()
 
 
@@ -109,15 +114,15 @@ def test_a_merging_restore_is_refused_if_the_cluster_may_have_collected_tombston
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     backup, state = backup_and_state()
-    grace_s = state["grace_ms"] / 1000
+    grace_s = state.grace_ms / 1000
     check_tombstones_are_kept(backup, [state], True, grace_s - 1, lambda: True)
     assert not capfd.readouterr().err
-    freed = {**state, "freed": backup.newest.cluster().ring.version + 1}
+    freed = replace(state, freed=backup.newest.cluster().ring.version + 1)
     for found, now_s in ((state, grace_s + 1), (freed, 0)):
         with pytest.raises(CallerError, match="--accept-revived-keys"):
             check_tombstones_are_kept(backup, [found], True, now_s, lambda: True)
     check_tombstones_are_kept(backup, [state], False, grace_s + 1, lambda: True)
-    check_tombstones_are_kept(backup, [{**state, "cluster_id": "another"}], True, grace_s + 1, lambda: True)
+    check_tombstones_are_kept(backup, [replace(state, cluster_id="another")], True, grace_s + 1, lambda: True)
     assert capfd.readouterr().err.count("may return") == 2
 
 
@@ -127,8 +132,8 @@ def test_merging_an_old_foreign_backup_is_refused_after_tombstone_collection() -
     cluster = SmallCluster(options=NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000))
 
     def check_merge(has_keys: bool) -> None:
-        state = cluster.call(lambda reply: cluster.nodes[1].admin.begin_restore(b"", 0, reply)).document
-        check_tombstones_are_kept(backup, [{**state, "cluster_id": "another"}], True, 10**6, lambda: has_keys)
+        state = cluster.call(lambda reply: cluster.nodes[1].admin.restores.begin(b"", 0, reply))
+        check_tombstones_are_kept(backup, [replace(state, cluster_id="another")], True, 10**6, lambda: has_keys)
 
     cluster.put(1, b"k", b"v")
     cluster.world.run(60_000)
@@ -146,8 +151,8 @@ def test_the_short_grace_of_a_cache_limits_the_merge_of_no_other_bucket() -> Non
 
     def left_out(buckets: set[bytes], target: bytes = b"") -> set[bytes]:
         backup, own = backup_and_state(buckets=buckets)
-        state = cluster.call(lambda reply: cluster.nodes[1].admin.begin_restore(target, 0, reply)).document
-        return check_tombstones_are_kept(backup, [state | {"cluster_id": own["cluster_id"]}], True, 3_600, lambda: True)
+        state = cluster.call(lambda reply: cluster.nodes[1].admin.restores.begin(target, 0, reply))
+        return check_tombstones_are_kept(backup, [replace(state, cluster_id=own.cluster_id)], True, 3_600, lambda: True)
 
     assert left_out({b"carts", b"cache"}) == {b"cache"}
     assert left_out({b"carts"}) == left_out({b"carts", b"cache"}, b"carts") == set()
@@ -167,7 +172,7 @@ def test_the_short_grace_of_a_cache_limits_the_merge_of_no_other_bucket() -> Non
 )
 def test_the_override_names_each_bucket_that_it_may_revive(changes, named, capfd) -> None:
     backup, state = backup_and_state(buckets={b"carts", b"users"})
-    report_revived_buckets(backup, state | changes, sorted(backup.buckets), 3_600, lambda bucket: True)
+    report_revived_buckets(backup, replace(state, **changes), sorted(backup.buckets), 3_600, lambda bucket: True)
     shown = capfd.readouterr().err
     assert [name for name in ("carts", "users") if name in shown] == named
 
@@ -175,10 +180,10 @@ def test_the_override_names_each_bucket_that_it_may_revive(changes, named, capfd
 def test_a_resumed_merging_restore_revives_no_deleted_bucket() -> None:
     backup, state = backup_and_state(buckets={b"carts", b"kept"})
     check_no_bucket_is_revived(backup, state, b"")
-    deleted = {**state, "live": {"": 0, b"carts".hex(): 7, b"later".hex(): 8}}
+    deleted = replace(state, live={"": 0, b"carts".hex(): 7, b"later".hex(): 8})
     check_no_bucket_is_revived(backup, deleted, b"kept")
-    check_no_bucket_is_revived(backup, {**deleted, "cluster_id": "another"}, b"")
-    check_no_bucket_is_revived(backup, {**deleted, "read_only": [b"carts".hex()]}, b"")
+    check_no_bucket_is_revived(backup, replace(deleted, cluster_id="another"), b"")
+    check_no_bucket_is_revived(backup, replace(deleted, read_only=[b"carts".hex()]), b"")
     for bucket in (b"", b"carts"):
         with pytest.raises(CallerError, match=r"to bucket 'carts', .* --accept-revived-keys"):
             check_no_bucket_is_revived(backup, deleted, bucket)

@@ -13,7 +13,9 @@ from msgspec.structs import replace
 
 from quorate.cli.main import run
 from quorate.cli.recovery.maintenance import repair_progress
+from quorate.interface.calls.maintenance import RepairDocument
 from tests.support.clusters.small_cluster import member
+from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.scripted_cluster import encode_json_reply
 from tests.unit.cli.scripted_node import ScriptedNode
 
@@ -40,7 +42,7 @@ def node() -> Iterator[Callable[..., ScriptedNode]]:
                 members = [
                     {"name": f"n{place}", "client_address": address} for place, address in enumerate(addresses, 1)
                 ]
-                return encode_json_reply({"members": members})
+                return encode_json_reply({"members": members, "owners": [1]})
             if command[0] == b"KV.RELAY":
                 return b"-UNKNOWN n2 did not answer\r\n"
             if command[1] == b"START":
@@ -120,11 +122,11 @@ def test_an_incomplete_repair_pass_reports_the_reason(
 def test_repair_progress_includes_both_the_scan_and_the_comparisons() -> None:
     waiting = {"n2": {"state": "waiting"}, "n3": {"state": "waiting"}}
     half = {"n2": {"state": "done"}, "n3": {"state": "comparing", "shared": 8, "compared": 4}}
-    assert repair_progress(repair_document("verifying", verified=0, peers=waiting)) == 0.0
-    assert repair_progress(repair_document("verifying", verified=4, peers=waiting)) == 0.25
-    assert repair_progress(repair_document("comparing", peers=half)) == 0.875
-    assert repair_progress(repair_document("done")) == 1.0
-    assert repair_progress(repair_document("done", peers={})) == 1.0
+    assert repair_progress(typed(RepairDocument, repair_document("verifying", verified=0, peers=waiting))) == 0.0
+    assert repair_progress(typed(RepairDocument, repair_document("verifying", verified=4, peers=waiting))) == 0.25
+    assert repair_progress(typed(RepairDocument, repair_document("comparing", peers=half))) == 0.875
+    assert repair_progress(typed(RepairDocument, repair_document("done"))) == 1.0
+    assert repair_progress(typed(RepairDocument, repair_document("done", peers={}))) == 1.0
 
 
 def test_compact_with_a_host_name_compacts_all_workers_of_that_host(capfd: pytest.CaptureFixture[str]) -> None:
@@ -135,7 +137,7 @@ def test_compact_with_a_host_name_compacts_all_workers_of_that_host(capfd: pytes
             replace(member(number), name=name, host=name[:2], client_address=scripted.address)
             for number, name in enumerate(["h1.1", "h1.2", "h2.1"], 1)
         ]
-        return encode_json_reply({"members": msgspec.to_builtins(members)})
+        return encode_json_reply({"members": msgspec.to_builtins(members), "owners": [1]})
 
     with closing(ScriptedNode(script)) as scripted:
         assert run(["compact", "h1", "h1.2", "--json", "--node", scripted.address]) == 0

@@ -14,6 +14,6 @@ def test_a_merging_restore_skips_buckets_that_were_flushed_after_the_backup():
     node = cluster.nodes[1]
     backed_up = node.view.metadata
     cluster.call(partial(node.admin.flush_buckets, [wildcard_name(b"app")], spared=[b"app-kept"]))
-    state = cluster.call(partial(node.admin.begin_restore, b"", 0)).document
+    state = cluster.call(partial(node.admin.restores.begin, b"", 0))
     left_out = SkippedBuckets(backed_up, state, resumes=False)
     assert list(filter(left_out.is_replaced, [b"app", b"apple", b"app-kept", b"other"])) == [b"app", b"apple"]

@@ -100,14 +100,14 @@ def test_the_report_shows_when_each_partition_was_compared_and_what_differed() -
     for number in (1, 2, 3):
         cluster.kill(number)
     cluster.boot(1)
-    report = cluster.nodes[1].admin.inspection.report()["anti_entropy"]
+    report = cluster.nodes[1].admin.inspection.report().document["anti_entropy"]
     assert (report["partitions"], report["compared"], report["all_compared_within_s"]) == (16, 0, None)
     cluster.join(2)
     cluster.join(3)
     for key in numbered_keys(3):
         plant_record(cluster, 2, key, record_of(b"v"))
     cluster.world.run(60_000)
-    report = json.loads(json.dumps(cluster.nodes[1].admin.inspection.report()["anti_entropy"]))
+    report = json.loads(json.dumps(cluster.nodes[1].admin.inspection.report().document["anti_entropy"]))
     assert (report["partitions"], report["compared"], report["trees_being_built"]) == (16, 16, 0)
     assert report["all_compared_within_s"] < 30
     (comparisons,) = report["comparisons"].values()
@@ -142,11 +142,11 @@ def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> N
         plant_record(cluster, 3, key, record_of(b"v"))
     damage_record(cluster, 1, b"k00011")
     cluster.world.run(10)
-    begun = cluster.call(lambda reply: cluster.nodes[1].admin.repair(b"", reply)).document
+    begun = cluster.call(lambda reply: cluster.nodes[1].admin.repair.start(b"", reply)).document
     assert (begun["state"], begun["complete"]) == ("verifying", False)
     states = []
     while True:
-        document = cluster.call(cluster.nodes[1].admin.repair_status).document
+        document = cluster.call(cluster.nodes[1].admin.repair.status).document
         states.append(document["state"])
         if document["state"] == "done":
             break
@@ -157,7 +157,7 @@ def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> N
     assert document["sent"] == 5 + 5
     assert {name: peer["state"] for name, peer in document["peers"].items()} == {"n2": "done", "n3": "done"}
     json.dumps(document)
-    cluster.nodes[2].admin.repair(b"", lambda result: None)
+    cluster.nodes[2].admin.repair.start(b"", lambda result: None)
     cluster.world.run(10_000)
     assert replicas_agree(cluster), "what node 3 alone had came to node 1 after that had compared with node 2"
 
@@ -165,9 +165,9 @@ def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> N
 def test_a_repair_is_reported_as_incomplete_if_one_peer_is_unreachable() -> None:
     cluster = SmallCluster()
     cluster.kill(2)
-    cluster.nodes[1].admin.repair(b"", lambda result: None)
+    cluster.nodes[1].admin.repair.start(b"", lambda result: None)
     cluster.world.run(30_000)
-    document = cluster.call(cluster.nodes[1].admin.repair_status).document
+    document = cluster.call(cluster.nodes[1].admin.repair.status).document
     assert (document["state"], document["complete"]) == ("done", False)
     assert {name: peer["state"] for name, peer in document["peers"].items()} == {"n2": "unreachable", "n3": "done"}
 
@@ -177,12 +177,12 @@ def test_repair_waits_for_a_peer_that_is_rebuilding_its_trees() -> None:
     trees = cluster.nodes[2].storage.trees
     trees._task.wake(6_000)  # This delays the rebuild.
     trees.rebuild(3)
-    cluster.nodes[1].admin.repair(b"", lambda result: None)
+    cluster.nodes[1].admin.repair.start(b"", lambda result: None)
     cluster.world.run(5_000)
-    document = cluster.call(cluster.nodes[1].admin.repair_status).document
+    document = cluster.call(cluster.nodes[1].admin.repair.status).document
     assert document["state"] == "comparing"
     cluster.world.run(5_000)
-    document = cluster.call(cluster.nodes[1].admin.repair_status).document
+    document = cluster.call(cluster.nodes[1].admin.repair.status).document
     assert document["complete"]
 
 
@@ -191,10 +191,10 @@ def test_a_running_bucket_repair_is_not_widened_by_a_second_request() -> None:
     for bucket in (b"carts", b"other"):
         for key in numbered_keys(20):
             plant_record(cluster, 2, key, record_of(b"v"), bucket)
-    cluster.nodes[1].admin.repair(b"carts", lambda result: None)
-    cluster.nodes[1].admin.repair(b"", lambda result: None)
+    cluster.nodes[1].admin.repair.start(b"carts", lambda result: None)
+    cluster.nodes[1].admin.repair.start(b"", lambda result: None)
     cluster.world.run(10_000)
-    document = cluster.call(cluster.nodes[1].admin.repair_status).document
+    document = cluster.call(cluster.nodes[1].admin.repair.status).document
     assert (document["bucket"], document["complete"], document["received"]) == ("carts", True, 20)
 
 
@@ -204,17 +204,17 @@ def test_repair_waits_for_the_exchange_in_progress() -> None:
     while not cluster.nodes[1].upkeep.anti_entropy.is_exchanging:
         cluster.world.run(100)
     cluster.muted = set()
-    cluster.nodes[1].admin.repair(b"", lambda result: None)
+    cluster.nodes[1].admin.repair.start(b"", lambda result: None)
     cluster.world.run(2_000)
-    assert cluster.call(cluster.nodes[1].admin.repair_status).document["state"] == "verifying"
+    assert cluster.call(cluster.nodes[1].admin.repair.status).document["state"] == "verifying"
     cluster.world.run(20_000)
-    assert cluster.call(cluster.nodes[1].admin.repair_status).document["complete"]
+    assert cluster.call(cluster.nodes[1].admin.repair.status).document["complete"]
 
 
 def test_a_fenced_node_refuses_to_repair() -> None:
     cluster = SmallCluster()
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
-    found = cluster.call(lambda reply: cluster.nodes[1].admin.repair(b"", reply))
+    found = cluster.call(lambda reply: cluster.nodes[1].admin.repair.start(b"", reply))
     assert isinstance(found, Failure)
     assert "Input/output error" in found.message
 
@@ -222,10 +222,10 @@ def test_a_fenced_node_refuses_to_repair() -> None:
 def test_a_repair_is_reported_as_failed_if_the_node_is_fenced_during_it() -> None:
     cluster = SmallCluster()
     cluster.nodes[1].ports.tasks["merkle-trees"].stop()
-    cluster.nodes[1].admin.repair(b"", lambda result: None)
+    cluster.nodes[1].admin.repair.start(b"", lambda result: None)
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
     cluster.world.run(1_000)
-    document = cluster.call(cluster.nodes[1].admin.repair_status).document
+    document = cluster.call(cluster.nodes[1].admin.repair.status).document
     assert (document["state"], document["complete"]) == ("failed", False)
     assert "Input/output error" in document["reason"]
 

@@ -18,8 +18,8 @@ from quorate.dynamo.repair.exchange import SETTLE_MS, SHORT_SETTLE_PARTITIONS_MI
 from quorate.dynamo.repair.messages import FillKeys, LeafKeysReply, TreeRoots
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record, encode_record
+from quorate.interface.calls.restores import RestoredKeys
 from quorate.interface.membership import Join, Replace
-from quorate.interface.store import Admin
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.messages import CODEC
@@ -143,11 +143,11 @@ def test_a_block_transfer_keeps_newer_writes_and_skips_damaged_records() -> None
 def test_a_restore_reads_back_only_the_keys_that_already_existed(conflicts: Any) -> None:
     cluster = SmallCluster(4, defaults=BucketProperties(conflicts=conflicts, strict=True))
     records = [(b"b", key, RECORD_BODY) for key in KEYS[:100]]
-    assert restore(cluster, records[:99]) == Admin({"restored": 99})
+    assert restore(cluster, records[:99]) == RestoredKeys(99)
     assert sent_messages(cluster, WriteBlock) and not sent_messages(cluster, Write, Read)
     assert sum(len(stored_bodies(cluster, number)) for number in cluster.nodes) == 3 * 99
     cluster.delete(1, KEYS[0], None)
-    assert restore(cluster, records, 2) == Admin({"restored": 99, "deleted_since": 1})
+    assert restore(cluster, records, 2) == RestoredKeys(99, deleted_since=1)
     assert all(trees_are_exact(cluster, number) for number in cluster.nodes)
 
 

@@ -414,7 +414,7 @@ def test_repairing_one_bucket_on_demand_does_not_complete_a_bootstrap() -> None:
     cluster.world.run(100)
     cluster.muted.clear()
     before = len(cluster.nodes[3].bootstrap.partitions)
-    cluster.nodes[3].admin.repair(b"other", lambda reply: None)
+    cluster.nodes[3].admin.repair.start(b"other", lambda reply: None)
     cluster.world.run(600)
     assert len(cluster.nodes[3].bootstrap.partitions) == before
 

@@ -8,6 +8,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.interface.membership import Join, Leave, MembershipChange, Region
+from quorate.interface.reports.buckets import show_properties
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.settings.reloading import ConfigurationReloader
 from tests.property.transition_model import member
@@ -32,7 +33,7 @@ def with_waiting_region() -> MembershipCluster:
 
 
 def plan_refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
-    result = cluster.call(lambda reply: cluster.nodes[1].admin.plan(change, reply))
+    result = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(change, reply))
     assert isinstance(result, Failure) and result.kind == "caller", result
     return result.message
 
@@ -141,7 +142,7 @@ def test_a_bucket_that_moves_to_another_region_reports_the_move_until_it_is_comp
     cluster = MembershipCluster(6, regions=["eu", "us"])
     cluster.reports_plan_progress = False
     cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"carts", {"regions": "us"}, reply))
-    assert cluster.call(cluster.nodes[1].admin.transfers).document["buckets"] == [
+    assert cluster.call(cluster.nodes[1].admin.progress.transfers).document["buckets"] == [
         {
             "bucket": "carts",
             "before": {"n": 3, "r": 2, "w": 2, "regions": "eu,us"},
@@ -149,10 +150,10 @@ def test_a_bucket_that_moves_to_another_region_reports_the_move_until_it_is_comp
         }
     ]
     now, after = (cluster.nodes[1].bucket_properties(b"carts", after=after) for after in (False, True))
-    assert now.with_pending_change(after)["becomes"] == {"n": 3, "r": 2, "w": 2, "regions": "us"}
+    assert show_properties(now, after).document["becomes"] == {"n": 3, "r": 2, "w": 2, "regions": "us"}
     cluster.reports_plan_progress = True
     cluster.until_steady()
-    assert "becomes" not in now.with_pending_change(now)
+    assert "becomes" not in show_properties(now, now).document
 
 
 @pytest.mark.extended

@@ -84,7 +84,7 @@ def test_status_warns_until_a_lost_disk_is_filled() -> None:
     nodes = cluster_with_data()
 
     def warnings() -> list[str]:
-        answer = nodes.call(nodes.nodes[1].admin.status)
+        answer = nodes.call(nodes.nodes[1].admin.inspection.status)
         assert isinstance(answer, Admin)
         return [warning["text"] for warning in answer.document["warnings"]]
 

@@ -19,7 +19,7 @@ def set_user(
 ) -> Admin | Failure:
     new: PasswordHash | None = make_password_hash(salt=password) if password else None
     result: Admin | Failure = cluster.call(
-        lambda reply: cluster.nodes[node].admin.set_user(name, change or UserChange(), new, reply)
+        lambda reply: cluster.nodes[node].admin.users.set(name, change or UserChange(), new, reply)
     )
     return result
 
@@ -32,11 +32,11 @@ def test_a_user_change_applies_on_all_nodes_by_the_time_it_is_answered() -> None
     cluster = MembershipCluster(3)
     seen: list[int] = []
     cluster.nodes[3].watch_ring(lambda _: seen.append(len(user_names(cluster, 3))))
-    assert isinstance(set_user(cluster, 1, "shop"), Admin)
+    assert isinstance(set_user(cluster, 1, "shop"), dict)
     assert [user_names(cluster, number) for number in (1, 2, 3)] == [["shop"]] * 3
     assert seen == [0, 1]
-    deleted = cluster.call(lambda reply: cluster.nodes[2].admin.delete_user("shop", reply))
-    assert isinstance(deleted, Admin) and deleted.document == {}
+    deleted = cluster.call(lambda reply: cluster.nodes[2].admin.users.delete("shop", reply))
+    assert deleted == {}
     assert [user_names(cluster, number) for number in (1, 2, 3)] == [[]] * 3
 
 
@@ -44,9 +44,9 @@ def test_two_users_that_are_created_concurrently_through_two_nodes_both_exist() 
     cluster = MembershipCluster(3)
     replies: list[Admin | Failure] = []
     for node, name in ((1, "shop"), (2, "ops")):
-        cluster.nodes[node].admin.set_user(name, UserChange(), make_password_hash(), replies.append)
+        cluster.nodes[node].admin.users.set(name, UserChange(), make_password_hash(), replies.append)
     cluster.run_until(lambda: len(replies) == 2, "both are answered")
-    assert all(isinstance(reply, Admin) for reply in replies)
+    assert all(isinstance(reply, dict) for reply in replies)
     assert user_names(cluster, 3) == ["ops", "shop"]
 
 
@@ -57,12 +57,12 @@ def test_users_survive_all_other_metadata_changes(end: str) -> None:
     cluster = MembershipCluster(4)
     set_user(cluster, 1, "shop")
     cluster.begin(1, Leave("n4"))
-    assert isinstance(set_user(cluster, 2, "ops"), Admin), "also while a plan is under way"
+    assert isinstance(set_user(cluster, 2, "ops"), dict), "also while a plan is under way"
     if end == "aborted":
         cluster.abort(1)
     elif end == "forced":
         cluster.kill(4)
-        cluster.call(lambda reply: cluster.nodes[1].admin.force(["n4"], reply))
+        cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n4"], reply))
     cluster.run_until(lambda: cluster.ring_now().transition is None, "the plan ends")
     cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"n": "2", "ttl": "9"}, reply))
     cluster.run_until(lambda: cluster.ring_now().transition is None, "the buckets have changed")

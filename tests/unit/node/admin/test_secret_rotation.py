@@ -8,17 +8,27 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.cli.inspection.problems import problems_of
+from quorate.interface.calls.access import BeginRotation, FinishRotation, Rotation, ShowRotation
 from quorate.interface.membership import Join, Leave
-from quorate.interface.store import Admin, RotationStep
+from quorate.interface.reports.documents import ClusterDocument
+from quorate.interface.store import Admin
 from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.protocol import Announcement, RingAsk
 from quorate.metadata.secrets import ClusterSecret, node_id_of_key
 from quorate_testing.sim.base.founding import SECRET
 from tests.support.clusters.membership_cluster import MembershipCluster, ask, candidacy
+from tests.support.protocols.partial_replies import typed
+
+STEPS = {
+    "status": ShowRotation(),
+    "begin": BeginRotation(),
+    "finish": FinishRotation(),
+    "finish now": FinishRotation(now=True),
+}
 
 
-def run_rotation_step(cluster: MembershipCluster, step: RotationStep, node: int = 1) -> Admin | Failure:
-    result: Admin | Failure = cluster.call(lambda reply: cluster.nodes[node].admin.rotate_secret(step, reply))
+def run_rotation_step(cluster: MembershipCluster, step: str, node: int = 1) -> Admin | Failure:
+    result: Admin | Failure = cluster.call(lambda reply: cluster.nodes[node].admin.call(STEPS[step], reply))
     return result
 
 
@@ -33,13 +43,18 @@ def secrets_of(cluster: MembershipCluster, number: int) -> list[ClusterSecret]:
 
 def test_all_members_accept_both_secrets_before_the_old_one_is_dropped() -> None:
     cluster = MembershipCluster()
-    assert admin_document(run_rotation_step(cluster, "status")) == {"ring_version": 1, "rotating": False}
+    assert run_rotation_step(cluster, "status") == Rotation(1, rotating=False)
     begun = admin_document(run_rotation_step(cluster, "begin"))
     assert begun["rotating"] and begun["missing"] in ([], ["n2", "n3"])
     cluster.world.run(50)
     (old, new), *others = [secrets_of(cluster, number) for number in (1, 2, 3)]
     assert old == SECRET and new != SECRET and others == [[old, new]] * 2
-    assert admin_document(run_rotation_step(cluster, "finish", node=2)) == {"ring_version": 3, "rotating": False}
+    assert admin_document(run_rotation_step(cluster, "finish", node=2)) == {
+        "ring_version": 3,
+        "rotating": False,
+        "missing": [],
+        "owes": False,
+    }
     cluster.world.run(50)
     assert [secrets_of(cluster, number) for number in (1, 2, 3)] == [[new]] * 3
 
@@ -50,8 +65,10 @@ def test_status_shows_an_unfinished_secret_rotation() -> None:
     for step in ("status", "begin", "finish"):
         run_rotation_step(cluster, step)  # type: ignore[arg-type]
         cluster.world.run(50)
-        status = cluster.call(cluster.nodes[2].admin.status).document
-        shown.append([line for line in problems_of(status) if "`quorate secret rotate`" in line])
+        status = cluster.call(cluster.nodes[2].admin.inspection.status).document
+        shown.append(
+            [line for line in problems_of(typed(ClusterDocument, status)) if "`quorate secret rotate`" in line]
+        )
     assert [len(lines) for lines in shown] == [0, 1, 0]
 
 

@@ -59,7 +59,9 @@ def replicas_agree(cluster: MembershipCluster) -> bool:
 
 def kill_and_force_out(cluster: MembershipCluster, node: int, numbers: Sequence[int]) -> dict[str, Any]:
     kill_and_wait(cluster, numbers)
-    result = cluster.call(lambda reply: cluster.nodes[node].admin.force([f"n{number}" for number in numbers], reply))
+    result = cluster.call(
+        lambda reply: cluster.nodes[node].admin.plans.force([f"n{number}" for number in numbers], reply)
+    )
     assert isinstance(result, Admin), result
     cluster.until_steady()
     return result.document
@@ -209,7 +211,7 @@ def test_force_reports_which_data_each_bucket_loses() -> None:
     kill_and_wait(cluster, EU)
     version = cluster.ring_now().version
     preview = cluster.call(
-        lambda reply: cluster.nodes[2].admin.preview_force([f"n{one}" for one in EU], reply)
+        lambda reply: cluster.nodes[2].admin.plans.preview_force([f"n{one}" for one in EU], reply)
     ).document
     assert cluster.ring_now().version == version
     assert sum("regions=eu," in warning for warning in preview["warnings"]) == 2

@@ -8,6 +8,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.repair.messages import LeafKeysReply
+from quorate.interface.calls.restores import NoteRestoreProgress
 from quorate.interface.membership import Join
 from quorate.node.upkeep.restore.restoring import JOBS_MAX
 from quorate.values.indexes.declarations import Index, IndexChange
@@ -63,7 +64,9 @@ def test_a_refill_reports_its_progress(keys):
     cluster = stocked(keys, 3, partitions=64)
     cluster.wipe(3)
     cluster.join(3)
-    assert check_progress(cluster, 3, "refill").total == cluster.nodes[1].admin.inspection.report()["live_bytes"]
+    assert (
+        check_progress(cluster, 3, "refill").total == cluster.nodes[1].admin.inspection.report().document["live_bytes"]
+    )
 
 
 def joining(keys, **options):
@@ -132,7 +135,10 @@ def test_a_deleted_bucket_is_a_job_until_its_records_are_gone(conflicts):
 
 def test_restores_are_limited_and_vanish_when_their_commands_fall_silent():
     cluster = MembershipCluster(1)
-    note = cluster.nodes[1].admin.note_restore_progress
+
+    def note(backup_id, done, total, reply):
+        cluster.nodes[1].admin.call(NoteRestoreProgress(backup_id, done, total or 0), reply)
+
     for done in range(0, 501, 100):
         cluster.world.run(1_000)
         replies = [cluster.call(partial(note, f"backup{one}", done, 1_000)) for one in range(JOBS_MAX + 1)]

@@ -10,7 +10,7 @@ def test_the_pages_of_a_bucket_being_loaded_are_not_mistaken_for_live_ones() -> 
     cluster = MembershipCluster(1)
     node = cluster.nodes[1]
     cluster.call(lambda reply: node.admin.delete_buckets([ALL_BUCKETS], reply))
-    ids = cluster.call(lambda reply: node.admin.change_bucket_epoch(b"b", "stage", 0, reply)).document
+    ids = cluster.call(lambda reply: node.admin.epochs.take(b"b", "stage", 0, reply)).document
     live, staged = stored_bucket(b"b", ids["live"]), stored_bucket(b"b", ids["staged"])
     found = [split_storage_key(node.pages(bucket, b"k").key)[1] for bucket in (b"b", live, staged)]
     assert found == [live, live, staged]

@@ -73,7 +73,7 @@ def test_counters_survive_a_crash_without_a_recount(journal_bytes):
     cluster = MembershipCluster(1, options=NodeOptions(journal_bytes_max=journal_bytes, record_cache_bytes=0))
     fill(cluster, ttl_ms=500)
     cluster.world.run(4_000)
-    assert cluster.nodes[1].admin.inspection.report()["dead_bytes"] > 10_000
+    assert cluster.nodes[1].admin.inspection.report().document["dead_bytes"] > 10_000
     fill(cluster, 5, ttl_ms=60_000)
     fill(cluster, 2)
     cluster.kill(1)

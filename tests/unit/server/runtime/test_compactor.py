@@ -126,7 +126,7 @@ def test_a_full_disk_is_compacted_as_soon_as_the_live_rows_fit(engine, compactor
         engine.write([(Space.DATA, key, b"tombstone") for key in KEYS[kept:]])
         compactor.request()
         compactor.check()
-        assert compactor.progress()["state"] == state
+        assert compactor.progress().document["state"] == state
     assert compactor.usage.table_bytes < 3 * MIB
 
 
@@ -220,12 +220,12 @@ def test_garbage_from_before_a_restart_is_reclaimed_after_a_sweep(engine: RocksD
 def test_a_compaction_request_is_run_and_reported(engine: RocksDbEngine, compactor: Compactor) -> None:
     fill_and_flush(engine, compactor)
     engine.write([(Space.DATA, key, b"tombstone") for key in KEYS])
-    assert compactor.progress()["state"] == "idle"
+    assert compactor.progress().document["state"] == "idle"
     for _ in range(2):
         compactor.request()
-        assert compactor.progress()["state"] == "compacting"
+        assert compactor.progress().document["state"] == "compacting"
         compactor.check()
-        done = compactor.progress()
+        done = compactor.progress().document
         assert done["state"] == "done" and done["done"] == done["total"] and done["bytes"] < MIB
 
 
@@ -238,7 +238,7 @@ def test_a_requested_compaction_fails_if_the_disk_has_too_little_free_space(
     monkeypatch.setattr(rocksdb_space.shutil, "disk_usage", lambda path: real._replace(free=MIB))
     compactor.request()
     compactor.check()
-    assert compactor.progress()["state"] == "failed"
+    assert compactor.progress().document["state"] == "failed"
     engine.write([(Space.DATA, b"still", b"writable")])
 
 

@@ -11,28 +11,22 @@ from aiohttp import web
 
 from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, await_callback, await_or_raise, json_response
+from quorate.api.http.call import Call, await_callback, json_response
 from quorate.api.http.documents import Name, RangeEntry, name_of
+from quorate.api.http.handlers.admin import make_call
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem, problem_of_failure
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
-from quorate.data.tables import protection
+from quorate.base.steps import run
 from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
-from quorate.dynamo.ring.buckets import (
-    DEFAULTS,
-    DROP_SIBLINGS,
-    PROPERTIES,
-    USE_DEFAULT,
-    BucketProperties,
-    PlacementMode,
-    Property,
-)
+from quorate.dynamo.ring.buckets import DEFAULTS, DROP_SIBLINGS, PROPERTIES, USE_DEFAULT, BucketProperties, Property
+from quorate.interface.calls.buckets import DeleteBucket, SetBucket, SetDefaults
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
+from quorate.interface.reports.buckets import QuorumDocument, show_properties
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.interface.undo import UndoDocument, list_undos
-from quorate.metadata.bucket_epochs import Author
 from quorate.values.versions.context_tokens import encode_context
 
 
@@ -50,18 +44,6 @@ class RangeDocument(msgspec.Struct, frozen=True):
     entries: list[RangeEntry]
     cursor: str | None
     """The cursor of the next page, or null on the last one. A page can be short or empty and still have a cursor."""
-
-
-class QuorumDocument(msgspec.Struct, frozen=True):
-    """A bucket's properties after the change in progress."""
-
-    n: int
-    r: int
-    w: int
-    regions: str | msgspec.UnsetType = msgspec.UNSET
-    """Present only if the change moves the bucket to other regions."""
-    placement: PlacementMode | msgspec.UnsetType = msgspec.UNSET
-    """Present only if the change gives the bucket another placement."""
 
 
 class BucketDocument(msgspec.Struct, frozen=True):
@@ -138,7 +120,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
     page: SizesPage | Failure = SizesPage([], "")
     request = SizesRequest(cursor=cursor, with_dead=bool(call.options.get("dead")))
     if not call.options.get("configured"):
-        page = await await_callback(permitted_bucket_sizes, store, call.account, request, call.has_client_left)
+        page = await await_callback(run, permitted_bucket_sizes(store, call.account, request, call.has_client_left))
     if isinstance(page, Failure):
         if cursor:
             raise problem_of_failure(page, "bad-request")
@@ -162,10 +144,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
 
 
 async def delete_bucket(call: Call) -> web.StreamResponse:
-    await call.perform(lambda session: protection.check_deletion(session, [call.path["bucket"]]))
-    by = Author("bucket delete", call.account.name, call.connection.address)
-    delete = partial(call.store.admin.delete_buckets, force=call.options.get("force", False), by=by)
-    await await_or_raise(delete, [call.path["bucket"]], refused="refused")
+    await make_call(call, DeleteBucket(call.path["bucket"], call.options.get("force", False)))
     return await get_bucket(call)
 
 
@@ -199,8 +178,7 @@ async def _change_properties(call: Call, bucket: bytes) -> None:
     }
     if not texts:
         raise Problem("bad-request", 'name a property to change, such as {"n": 3}')
-    await call.perform(lambda session: protection.check_properties(session, bucket, texts))
-    await await_or_raise(call.store.admin.set_bucket, bucket, texts)
+    await make_call(call, SetDefaults(texts) if bucket == DEFAULTS else SetBucket(bucket, texts), "bad-request")
 
 
 def _build_keys_request(call: Call) -> KeysRequest:
@@ -249,9 +227,7 @@ def _current_and_pending_properties(
     call: Call, bucket: bytes
 ) -> tuple[BucketProperties, QuorumDocument | msgspec.UnsetType]:
     now, after = call.store.bucket_properties(bucket), call.store.bucket_properties(bucket, after=True)
-    if now == after:
-        return now, msgspec.UNSET
-    return now, msgspec.convert(now.with_pending_change(after)["becomes"], QuorumDocument)
+    return now, show_properties(now, after).becomes
 
 
 def _format_property(value: object) -> str:

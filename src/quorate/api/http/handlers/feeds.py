@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http import parameters as p
-from quorate.api.http.call import Call, await_callback, await_or_raise, json_response
+from quorate.api.http.call import Call, await_callback, json_response
 from quorate.api.http.documents import Name, SiblingDocument, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem
@@ -20,7 +20,6 @@ from quorate.base.limits import HTTP_PIECE_BYTES
 from quorate.data import feeds
 from quorate.data.typed.typed_values import siblings_of
 from quorate.interface.feeds import POLL_MS, WAIT_MS_MAX, DuplicateFilter
-from quorate.values.indexes.declarations import feed_change
 from quorate.values.versions.context_tokens import encode_context
 
 EVENT_STREAM: Final = "text/event-stream"
@@ -55,18 +54,6 @@ class ChangesDocument(msgspec.Struct, frozen=True):
     """False if the reader has caught up."""
     incomplete: bool = False
     """True if too few replicas have answered a `partial` read. The missing changes follow when they return."""
-
-
-async def enable_feed(call: Call) -> web.StreamResponse:
-    return json_response(
-        await await_or_raise(call.store.indexes.change, feed_change(call.path["bucket"], True), refused="refused")
-    )
-
-
-async def disable_feed(call: Call) -> web.StreamResponse:
-    return json_response(
-        await await_or_raise(call.store.indexes.change, feed_change(call.path["bucket"], False), refused="refused")
-    )
 
 
 async def get_changes(call: Call) -> web.StreamResponse:

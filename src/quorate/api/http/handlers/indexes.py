@@ -8,12 +8,14 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, await_or_raise, json_response
+from quorate.api.http.call import Call, json_response
 from quorate.api.http.documents import Name, RangeEntry, name_of
+from quorate.api.http.handlers.admin import make_call
 from quorate.api.http.handlers.buckets import entries_of
 from quorate.api.http.parameters import Parameter
 from quorate.data import indexes
-from quorate.values.indexes.declarations import Index, IndexChange, IndexType
+from quorate.interface.calls.buckets import CreateIndex
+from quorate.values.indexes.declarations import IndexType
 
 QUERY_PARAMETERS = (
     Parameter("value", "query", "Only keys whose field has this value."),
@@ -51,21 +53,10 @@ async def list_indexed_buckets(call: Call) -> web.StreamResponse:
     return json_response(IndexedBucketsDocument([name_of(name) for name in names]))
 
 
-async def list_indexes(call: Call) -> web.StreamResponse:
-    return json_response(await await_or_raise(call.store.indexes.progress, call.path["bucket"]))
-
-
 async def put_index(call: Call) -> web.StreamResponse:
     wanted = await read_document(call, IndexRequest)
-    index = Index(call.path["index"], wanted.field, wanted.type)
-    index.check()
-    change = IndexChange(call.path["bucket"], create=[index])
-    return json_response(await await_or_raise(call.store.indexes.change, change, refused="refused"))
-
-
-async def delete_index(call: Call) -> web.StreamResponse:
-    change = IndexChange(call.path["bucket"], drop=[call.path["index"]])
-    return json_response(await await_or_raise(call.store.indexes.change, change, refused="refused"))
+    create = CreateIndex(call.path["bucket"], call.path["index"], wanted.field, wanted.type)
+    return json_response(await make_call(call, create))
 
 
 async def query_index(call: Call) -> web.StreamResponse:

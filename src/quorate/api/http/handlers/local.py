@@ -14,12 +14,16 @@ import msgspec
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import JSON_TYPE, Call, await_callback, await_or_raise, json_response
+from quorate.api.http.call import JSON_TYPE, Call, await_callback, json_response
+from quorate.api.http.handlers.admin import make_call
 from quorate.api.http.handlers.commands import CommandsRequest
 from quorate.api.http.problems import Problem
+from quorate.interface.calls.call import R
+from quorate.interface.calls.reports import LocateKey, ShowStatus
 from quorate.interface.local_control import LocalAction, LocalControl, LocalNodes, LocalRefusal
 from quorate.interface.reports import key_copies, network
-from quorate.interface.reports.documents import ClusterDocument
+from quorate.interface.reports.documents import ClusterDocument, WhereDocument
+from quorate.interface.reports.reply import read_reply
 from quorate.metadata.workers import named_hosts
 
 _PROBLEMS_BY_REFUSAL: Final = {"unknown": "not-found", "refused": "refused", "unavailable": "unavailable"}
@@ -27,8 +31,6 @@ _LOOK_TIMEOUT_S: Final = 3.0
 _COMMANDS_TIMEOUT_S: Final = 10.0
 _SIDES_ASKED_MAX: Final = 8
 _COPIES_FOR_WIPE_MIN: Final = 3
-
-Document = dict[str, Any]
 
 
 class EmptyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -44,7 +46,7 @@ async def inject_fault(call: Call) -> web.StreamResponse:
     await read_document(call, EmptyRequest)
     control, action = _require_control(call), cast(LocalAction, call.path["action"])
     if action == "wipe":
-        status = msgspec.convert((await await_or_raise(call.store.admin.status)).document, ClusterDocument)
+        status = await make_call(call, ShowStatus())
         if reason := _obstacle_to_wipe(status):
             raise Problem("refused", f"wiping a disk could lose data, because {reason}")
     return json_response(await _call_supervisor(control.act, call.path["node"], action))
@@ -73,28 +75,30 @@ def _obstacle_to_wipe(status: ClusterDocument) -> str:
 
 async def get_cluster(call: Call) -> web.StreamResponse:
     nodes = await _call_supervisor(_require_control(call).nodes)
-    status = (await await_or_raise(call.store.admin.status)).document
-    others: list[Document] = []
+    status = await make_call(call, ShowStatus())
+    others: list[ClusterDocument] = []
     reached = _answering_members(status)
     for name in _running_nodes(nodes, reached):
-        if name not in reached and (other := await _look_at(call, name, "/v1/cluster")):
+        if name not in reached and (other := await _look_at(call, name, "/v1/cluster", ClusterDocument)):
             others.append(other)
             reached |= _answering_members(other)
     stopped = [node.name for node in nodes.nodes if node.state == "ended"]
-    return json_response(network.join_sides(status, others, stopped) if others or stopped else status)
+    return json_response((network.join_sides(status, others, stopped) if others or stopped else status).document)
 
 
-def _answering_members(status: Document) -> set[str]:
-    return {one["name"] for one in status["members"] if one["report"]["state"] != "unreachable"}
+def _answering_members(status: ClusterDocument) -> set[str]:
+    return {one.name for one in status.members if one.report.state != "unreachable"}
 
 
 async def get_where(call: Call) -> web.StreamResponse:
     nodes = await _call_supervisor(_require_control(call).nodes)
-    document = (await await_or_raise(call.store.admin.where, *call.key)).document
+    document = await make_call(call, LocateKey(**call.path), "bad-request")
     path = "/v1/where/" + "/".join(quote(part, safe="") for part in call.key)
-    for name in _running_nodes(nodes, document["sides"][0]):
-        other = None if any(name in side for side in document["sides"]) else await _look_at(call, name, path)
-        if other and other.get("key") == document["key"]:
+    for name in _running_nodes(nodes, document.sides[0]):
+        other = (
+            None if any(name in side for side in document.sides) else await _look_at(call, name, path, WhereDocument)
+        )
+        if other and other.key == document.key:
             document = key_copies.join_sides(document, [other])
     return json_response(document)
 
@@ -114,13 +118,13 @@ def _running_nodes(nodes: LocalNodes, reached: Collection[str]) -> list[str]:
     return names[:_SIDES_ASKED_MAX]
 
 
-async def _look_at(call: Call, name: str, path: str) -> Document | None:
+async def _look_at(call: Call, name: str, path: str, kind: type[R]) -> R | None:
     """Return the document at `path` on the member `name`, or None if it sends none."""
     try:
         response = await _pass_on(call, name, path, None, _LOOK_TIMEOUT_S)
     except (ClientError, TimeoutError, Problem):
         return None
-    return msgspec.json.decode(cast(bytes, response.body), type=Document) if response.status == 200 else None
+    return read_reply(kind, msgspec.json.decode(cast(bytes, response.body))) if response.status == 200 else None
 
 
 async def _pass_on(call: Call, name: str, path: str, body: bytes | None, timeout_s: float) -> web.Response:

@@ -7,26 +7,34 @@ no plans for repair, abort and force, so this module makes them.
 
 from __future__ import annotations
 
-from functools import partial
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
-from msgspec import UNSET, convert, structs
+from msgspec import UNSET, structs
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, await_or_raise, json_response
+from quorate.api.http.call import Call, json_response
+from quorate.api.http.handlers.admin import make_call
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
-from quorate.interface.membership import Join, Leave, MembershipChange, Region, Relocate, Remedy, Replace, SetWeight
+from quorate.interface.calls.maintenance import StartRepair
+from quorate.interface.calls.members import (
+    AbortChange,
+    CommitChange,
+    ForceRemoval,
+    PlanChange,
+    PreviewForce,
+    ShowTransfers,
+)
+from quorate.interface.membership import ChangeRequest, Remedy
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.workers import nodes_named
 
 STATUS_ACCEPTED = 202
-_REFUSED_PROBLEM = "refused"
 
 NodeName = Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
 Label = Annotated[str, msgspec.Meta(max_length=MEMBER_TEXT_CHARACTERS_MAX)]
@@ -133,21 +141,21 @@ class ForceRequest(MayLoseData, frozen=True, kw_only=True):
 
 async def join_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, JoinRequest)
-    return await _plan_or_commit(call, Join(_target_node_or_region(request)), request.commit)
+    return await _plan_or_commit(call, _change_of("join", request), request.commit)
 
 
 async def remove_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, LeaveRequest)
-    return await _plan_or_commit_removal(call, Leave(_target_node_or_region(request)), request)
+    return await _plan_or_commit_removal(call, _change_of("leave", request), request)
 
 
 async def replace_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, ReplaceRequest)
-    return await _plan_or_commit_removal(call, Replace(request.node, by=request.by), request)
+    return await _plan_or_commit_removal(call, ChangeRequest("replace", request.node, by=request.by), request)
 
 
 async def _plan_or_commit_removal(
-    call: Call, change: Leave | Replace, how: LeaveRequest | ReplaceRequest
+    call: Call, change: ChangeRequest, how: LeaveRequest | ReplaceRequest
 ) -> web.StreamResponse:
     change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy_of(how))
     return await _plan_or_commit(call, change, how.commit)
@@ -156,12 +164,12 @@ async def _plan_or_commit_removal(
 async def weight(call: Call) -> web.StreamResponse:
     """Plan or commit a change of a member's weight."""
     request = await read_document(call, WeightRequest)
-    return await _plan_or_commit(call, SetWeight(request.node, weight=request.weight), request.commit)
+    return await _plan_or_commit(call, ChangeRequest("weight", request.node, weight=request.weight), request.commit)
 
 
 async def relocate_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, RelocateRequest)
-    change = Relocate(request.node, host=request.host, zone=request.zone)
+    change = ChangeRequest("relocate", request.node, host=request.host, zone=request.zone)
     return await _plan_or_commit(call, change, request.commit)
 
 
@@ -176,24 +184,20 @@ async def start_repair(call: Call) -> web.StreamResponse:
     if request.commit is None:
         return json_response(intent)
     _check_plan_id(request.commit, intent)
-    return json_response(
-        (await await_or_raise(call.store.admin.repair, bucket, refused=_REFUSED_PROBLEM)).document, STATUS_ACCEPTED
-    )
+    return json_response(await make_call(call, StartRepair(bucket)), STATUS_ACCEPTED)
 
 
 async def abort_change(call: Call) -> web.StreamResponse:
     request = await read_document(call, AbortRequest)
-    plan = (await await_or_raise(call.store.admin.transfers)).document["plan"]
+    plan = (await make_call(call, ShowTransfers())).plan
     if plan is None:
-        raise Problem(_REFUSED_PROBLEM, "no membership change is in progress")
+        raise Problem("refused", "no membership change is in progress")
     warning = f"plan {plan} was aborted, and the data that was copied for it is discarded"
     intent = _make_plan(call, "abort", [plan], [warning], versioned=False)
     if request.commit is None:
         return json_response(intent)
     _check_plan_id(request.commit, intent)
-    return json_response(
-        (await await_or_raise(call.store.admin.abort, refused=_REFUSED_PROBLEM)).document, STATUS_ACCEPTED
-    )
+    return json_response(await make_call(call, AbortChange()), STATUS_ACCEPTED)
 
 
 async def force_removal(call: Call) -> web.StreamResponse:
@@ -203,7 +207,7 @@ async def force_removal(call: Call) -> web.StreamResponse:
     found = {name: nodes_named(members, name) for name in lost}
     unknown = [name for name in lost if not found[name]]
     if unknown:
-        raise Problem(_REFUSED_PROBLEM, f"no member is named '{unknown[0]}'. GET /v1/cluster/members lists them")
+        raise Problem("refused", f"no member is named '{unknown[0]}'. GET /v1/cluster/members lists them")
     gone = [member.number for those in found.values() for member in those]
     staying = [member.name for member in members if member.number not in gone]
     warnings = [
@@ -217,27 +221,25 @@ async def force_removal(call: Call) -> web.StreamResponse:
         call, "force", [*lost, str(even_if_running), *([] if remedy == Remedy() else [repr(remedy)])], warnings
     )
     if request.commit is None:
-        cost = (
-            await await_or_raise(partial(call.store.admin.preview_force, remedy=remedy), lost, refused=_REFUSED_PROBLEM)
-        ).document
-        intent = structs.replace(intent, blocked=cost.get("blocked", UNSET))
-        losses = convert(cost["losses"], list[Loss])
-        return json_response(structs.replace(intent, warnings=[*warnings, *cost["warnings"]], losses=losses))
+        cost = await make_call(call, PreviewForce(lost, remedy))
+        warnings += cost.warnings
+        return json_response(
+            structs.replace(intent, warnings=warnings, losses=cost.losses, blocked=cost.blocked or UNSET)
+        )
     _check_plan_id(request.commit, intent)
-    begin = partial(call.store.admin.force, even_if_running=even_if_running, remedy=remedy)
-    return json_response((await await_or_raise(begin, lost, refused=_REFUSED_PROBLEM)).document, STATUS_ACCEPTED)
+    return json_response(await make_call(call, ForceRemoval(lost, even_if_running, remedy)), STATUS_ACCEPTED)
 
 
 def _remedy_of(request: MayLoseData) -> Remedy:
     return Remedy(request.delete_buckets, request.accept_partial_transactions)
 
 
-def _target_node_or_region(request: JoinRequest | LeaveRequest) -> str | Region:
-    """The node or the region that the request names. Raises `CallerError` unless it names exactly one of them."""
+def _change_of(kind: Literal["join", "leave"], request: JoinRequest | LeaveRequest) -> ChangeRequest:
+    """Raises `CallerError` unless the request names either a node or a region."""
     if isinstance(request.node, str) and request.region is UNSET:
-        return request.node
+        return ChangeRequest(kind, request.node)
     if isinstance(request.region, str) and request.node is UNSET:
-        return Region(request.region)
+        return ChangeRequest(kind, region=request.region)
     raise CallerError(
         "the field `node` is missing. Add the node's name"
         if request.region is UNSET
@@ -245,13 +247,10 @@ def _target_node_or_region(request: JoinRequest | LeaveRequest) -> str | Region:
     )
 
 
-async def _plan_or_commit(call: Call, change: MembershipChange, plan_id: str | None) -> web.StreamResponse:
+async def _plan_or_commit(call: Call, change: ChangeRequest, plan_id: str | None) -> web.StreamResponse:
     if plan_id is None:
-        return json_response((await await_or_raise(call.store.admin.plan, change, refused=_REFUSED_PROBLEM)).document)
-    return json_response(
-        (await await_or_raise(call.store.admin.commit, change, plan_id, refused=_REFUSED_PROBLEM)).document,
-        STATUS_ACCEPTED,
-    )
+        return json_response(await make_call(call, PlanChange(change)))
+    return json_response(await make_call(call, CommitChange(plan_id, change)), STATUS_ACCEPTED)
 
 
 def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:
@@ -263,4 +262,4 @@ def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], ver
 
 def _check_plan_id(plan_id: str, intent: IntentDocument) -> None:
     if plan_id != intent.id:
-        raise Problem(_REFUSED_PROBLEM, f"plan {plan_id} is outdated, or belongs to another request. Make a new plan")
+        raise Problem("refused", f"plan {plan_id} is outdated, or belongs to another request. Make a new plan")

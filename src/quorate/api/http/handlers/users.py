@@ -4,23 +4,18 @@ from __future__ import annotations
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import asdict
 
 from quorate.api.http.call import Call, json_response
 from quorate.api.http.guard import AUTHENTICATE_HEADERS, LOGGED_OUT
 from quorate.api.http.problems import Problem
-from quorate.metadata.users import users_document
+from quorate.interface.calls.access import UserRights, describe_users
 
 
-class ListedUser(msgspec.Struct, frozen=True, omit_defaults=True):
+class ListedUser(UserRights, frozen=True, kw_only=True):
     """A user's rights, and the number of valid passwords."""
 
     user: str
-    admin: bool
-    read: list[str]
-    write: list[str]
-    passwords: int
-    flush: bool = True
-    monitor: bool = False
 
 
 class UsersDocument(msgspec.Struct, frozen=True):
@@ -38,8 +33,8 @@ class CallerDocument(msgspec.Struct, frozen=True):
 
 
 async def list_users(call: Call) -> web.StreamResponse:
-    users = users_document(call.server.logins.users)
-    return json_response(UsersDocument([ListedUser(name, **fields) for name, fields in users.items()]))
+    users = describe_users(call.server.logins.users)
+    return json_response(UsersDocument([ListedUser(**asdict(rights), user=name) for name, rights in users.items()]))
 
 
 async def get_caller(call: Call) -> web.StreamResponse:

@@ -326,14 +326,6 @@ async def memory(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(summary_of(key[1], found).size_bytes) if found.found else replies.null(call.resp3)
 
 
-def kv_top(connection: RespConnection, arguments: list[bytes]) -> None:
-    activity = connection.server.process.activity
-    if activity is None:
-        raise CallerError("this node does not record a history of its metrics")
-    pending = connection.pending_reply()
-    activity.top(lambda document: pending.fill(replies.json(document)))
-
-
 def _count_before_unknown_value(connection: RespConnection, arguments: list[bytes]) -> int:
     """The value of an unknown setting in CONFIG SET may be a password."""
     known = connection.server.process.settings()
@@ -379,14 +371,4 @@ COMMANDS = [
     ),
     Command("slowlog", slowlog, 2, 3, "This node's slow commands", ADMIN, group="server", need=Need.ADMIN),
     on_keys("memory", memory, 3, 5, "The size of a key", READ, "server", (2, 2, 1), example="USAGE $s"),
-    Command(
-        "kv.top",
-        kv_top,
-        1,
-        1,
-        "The cluster's hot keys, large keys and slow commands",
-        ADMIN,
-        group="kv",
-        need=Need.ADMIN,
-    ),
 ]

@@ -32,11 +32,7 @@ from quorate.cli.import_export.redis.copier import KEYS_PER_REQUEST, Retrier, li
 from quorate.cli.import_export.redis.export_copier import NOT_OWN_REASON, ExportCopier
 from quorate.cli.import_export.redis.export_journal import Copies, open_journal
 from quorate.cli.import_export.redis.export_rows import read_rows
-from quorate.cli.import_export.redis.migration import (
-    connect_to_quorate,
-    fetch_cluster_id,
-    open_rejects_file,
-)
+from quorate.cli.import_export.redis.migration import connect_to_quorate, fetch_cluster_id, open_rejects_file
 from quorate.cli.import_export.redis.servers import RESHARDED_MESSAGE, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard, Source, is_replica
 from quorate.cli.output.json_values import key_fields
@@ -44,6 +40,7 @@ from quorate.cli.output.tables import progress_bar, show_message
 from quorate.client.blocking import finish
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.wire.commands import seed_addresses
+from quorate.interface.calls.access import ListUsers
 from quorate.metadata.table_names import is_dynamodb_bucket
 
 _RESUME_ADVICE = "Run the same command again to resume"
@@ -158,7 +155,7 @@ class _Export:
 
     def _warn_of_missing_rights(self) -> None:
         try:
-            self._retrier.request(partial(self._databases[0].call, b"KV.USERS"))
+            self._retrier.request(partial(self._databases[0].call, *ListUsers().words()))
         except Forbidden:
             click.echo("warning: this user is no admin. Only the buckets that it may read are exported", err=True)
 

@@ -18,9 +18,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Code, Failure
@@ -28,10 +30,11 @@ from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import SCAN_PARTITIONS_MAX
 from quorate.dynamo.gossip.answers import answers, with_request_id
-from quorate.dynamo.ring.buckets import DEFAULTS, DROP_SIBLINGS, USE_DEFAULT, BucketProperties, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, DROP_SIBLINGS, USE_DEFAULT, BucketProperties, BucketTable, Conflicts
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.interface.partial_transactions import is_affected_bucket_moving
-from quorate.interface.store import Admin
+from quorate.interface.reports.buckets import QuorumDocument, ShownProperties, show_properties
+from quorate.interface.reports.documents import BucketChange
 from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.default_settings import presets_of
@@ -118,11 +121,11 @@ class BucketChanges(Component):
         self._has_switch_timer = False
         self.on_ring()
 
-    def set(self, bucket: bytes, changes: Mapping[str, str], reply: Reply) -> None:
+    def set(self, bucket: bytes, changes: Mapping[str, str], reply: Reply[ShownProperties]) -> None:
         """Change properties of a bucket, as described for `interface.store.ClusterAdmin.set_bucket`."""
         run_command(self._set_or_confirm_properties(bucket, changes), reply)
 
-    async def _set_or_confirm_properties(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
+    async def _set_or_confirm_properties(self, bucket: bytes, changes: Mapping[str, str]) -> ShownProperties | Failure:
         """A request that changes nothing in this node's ring needs no majority, so that a service can start during a
         partition. It still tries to reach one, because this node's ring may be outdated."""
         if bucket != DEFAULTS:
@@ -135,11 +138,11 @@ class BucketChanges(Component):
         result = await self._set_properties(bucket, changes, drop_siblings == "true")
         is_undecided = isinstance(result, Failure) and result.kind != "caller"
         if is_undecided and was_unchanged and self._changes_nothing(bucket, changes):
-            return Admin(self.document(bucket))
+            return self.document(bucket)
         return result
 
     def _changes_nothing(self, bucket: bytes, changes: Mapping[str, str]) -> bool:
-        if not self._view.serves or "becomes" in self.document(bucket):
+        if not self._view.serves or self.document(bucket).becomes:
             return False
         return _table_after(self._view.metadata, bucket, changes) == self._view.metadata.buckets
 
@@ -147,7 +150,9 @@ class BucketChanges(Component):
         """True if no change of a bucket is under way, whose end a repeated request may have to wait for."""
         return self._view.ring.transition is None and not self._view.metadata.switching
 
-    async def _set_properties(self, bucket: bytes, changes: Mapping[str, str], drops_siblings: bool) -> Admin | Failure:
+    async def _set_properties(
+        self, bucket: bytes, changes: Mapping[str, str], drops_siblings: bool
+    ) -> ShownProperties | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         round_trip_ms = self._peers.patience_ms(self._view.other_numbers)
@@ -172,7 +177,7 @@ class BucketChanges(Component):
             if is_final or not await self._wait_for_newer_ring(version, ends_ms):
                 return failure
         plan = self._view.ring.transition
-        if found is not None and plan is not None and plan.reads_before and "becomes" not in self.document(bucket):
+        if found is not None and plan is not None and plan.reads_before and not self.document(bucket).becomes:
             plan = None  # The running plan belongs to another change, so do not wait for it.
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
             if not await self._wait_for_newer_ring(self._view.version, ends_ms):
@@ -239,7 +244,7 @@ class BucketChanges(Component):
 
     async def _wait_and_reply(
         self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
-    ) -> Admin | Failure:
+    ) -> ShownProperties | Failure:
         """Wait until the other members use the ring with the decided change, and build the reply."""
         if not (converts and wanted.uses_consensus and self._view.bucket(bucket).uses_consensus):
             await wait_until_ring_spreads(self._node, self._view.version)
@@ -255,7 +260,7 @@ class BucketChanges(Component):
             return Failure(
                 "unknown", "the change was made, but has since been aborted or overridden. Check `quorate bucket show`"
             )
-        return Admin(self.document(bucket))
+        return self.document(bucket)
 
     async def _lagging_members(self, bucket: bytes, ends_ms: float) -> list[str]:
         """Wait until every member uses this node's ring, and return the names of those that do not in time.
@@ -310,11 +315,11 @@ class BucketChanges(Component):
         text = f"nothing was changed. Changing conflicts needs every member, and {hosts} did not answer"
         return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {remedy_command}", names)
 
-    def document(self, bucket: bytes) -> dict[str, Any]:
+    def document(self, bucket: bytes) -> ShownProperties:
         """The reply that shows a bucket's properties, and those that a running plan will give it."""
         view = self._view
         after = view.metadata.buckets.properties(bucket)
-        return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.with_pending_change(after)}
+        return replace(show_properties(view.bucket(bucket).properties, after), bucket=bucket.decode(errors="replace"))
 
     def _wait_for_newer_ring(self, version: int, ends_ms: float) -> Wait[bool]:
         return self._rings.newer(version, ends_ms - self._ports.clock.monotonic_ms())
@@ -334,7 +339,7 @@ async def survey_emptiness(node: NodeContext, scanner: Scanner, bucket: bytes) -
         return EmptinessSurvey(absent, False)
     # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
     awaiting = peers.names(list(storage.hints.backlog_by_replica))
-    awaiting += [name for report in reports.values() for name in report["hints"]["homes"]]
+    awaiting += [name for report in reports.values() for name in report.hints.homes]
     if not set(awaiting) <= set(peers.names(absent)):
         return EmptinessSurvey(absent, None)
     listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
@@ -370,37 +375,40 @@ def _is_scan_empty(scan: Scan, found: list[ScannedPartition]) -> bool:
     return len(found) == len(scan.positions) and all(one.complete and not one.keys for one in found)
 
 
-def changing_buckets(metadata: ClusterMetadata) -> list[dict[str, Any]]:
+def changing_buckets(metadata: ClusterMetadata) -> list[BucketChange]:
     """Describe the buckets that the running plan changes, with their old and new settings. The defaults come first."""
     quorums, former = metadata.quorums(), metadata.former
     followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
     converted = None if former is None else former.converts
 
-    def mode(table: BucketTable | None, name: bytes) -> dict[str, str]:
-        return {"conflicts": table.properties(name).conflicts} if table is not None and name == converted else {}
+    def mode(table: BucketTable | None, name: bytes) -> Conflicts | UnsetType:
+        return table.properties(name).conflicts if table is not None and name == converted else UNSET
 
     if isinstance(converted, bytes):
         quorums.setdefault(converted, followed)
     found = [
-        {
-            "bucket": None if name == DEFAULTS else name.decode(errors="backslashreplace"),
-            "before": _describe_quorum(quorum.before, quorum, regions) | mode(former, name),
-            "after": _describe_quorum(quorum, quorum.before, regions) | mode(metadata.buckets, name),
-        }
+        BucketChange(
+            None if name == DEFAULTS else name.decode(errors="backslashreplace"),
+            _describe_quorum(quorum.before, quorum, regions, mode(former, name)),
+            _describe_quorum(quorum, quorum.before, regions, mode(metadata.buckets, name)),
+        )
         for name, quorum in quorums.items()
         if name == converted or (quorum.former is not None and (name == DEFAULTS or quorum != followed))
     ]
     return found[:CHANGING_BUCKETS_SHOWN_MAX]
 
 
-def _describe_quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
+def _describe_quorum(
+    quorum: Quorum, other: Quorum, regions: Sequence[str], conflicts: Conflicts | UnsetType
+) -> QuorumDocument:
     """Describe `quorum` by its n, r and w. Regions and placement are listed only if `other` has different ones."""
-    found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
-    if quorum.regions != other.regions:
-        found["regions"] = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
-    if quorum.pinned_to != other.pinned_to:
-        found["placement"] = "spread" if quorum.pinned_to is None else "together"
-    return found
+    names = ",".join(name for place, name in enumerate(regions) if quorum.regions >> place & 1)
+    found = QuorumDocument(
+        quorum.n, quorum.r, quorum.w, UNSET if quorum.regions == other.regions else names, UNSET, conflicts
+    )
+    if quorum.pinned_to == other.pinned_to:
+        return found
+    return replace(found, placement="spread" if quorum.pinned_to is None else "together")
 
 
 def _metadata_after(

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
 from msgspec.structs import replace
 
@@ -24,7 +24,7 @@ from quorate.dynamo.quorum.put_tally import spans_hosts
 from quorate.dynamo.ring.buckets import DEFAULTS, majority, read_only_message
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.partial_transactions import LostDisks
-from quorate.interface.store import Admin, BucketEpochStep
+from quorate.interface.reports.buckets import EpochIds
 from quorate.metadata.bucket_epochs import Author, BucketEpochs, Undo, is_wildcard, names_matching
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.regions import format_region
@@ -55,6 +55,7 @@ ASK_TIMEOUT_MS: Final = 1_500
 RING_SPREAD_WAIT_MS: Final = 3_000
 """How long to wait for the reachable members to use the new ring."""
 
+BucketEpochStep = Literal["stage", "swap", "cancel", "rollback", "prune"]
 Change = Callable[[ClusterMetadata, int], BucketEpochs]
 """A function that computes the new bucket epochs from the current metadata and the next ring version. May raise
 `CallerError`."""
@@ -72,7 +73,7 @@ class BucketEpochChanges(Component):
     def delete(
         self,
         buckets: Sequence[bytes],
-        reply: Reply,
+        reply: Reply[EpochIds],
         if_live: int | None = None,
         force: bool = False,
         by: Author | None = None,
@@ -95,7 +96,7 @@ class BucketEpochChanges(Component):
         self,
         holds: WriteHolds,
         buckets: Sequence[bytes],
-        reply: Reply,
+        reply: Reply[EpochIds],
         spared: Sequence[bytes] = (),
         by: Author | None = None,
         is_partial: bool = False,
@@ -114,7 +115,7 @@ class BucketEpochChanges(Component):
             table = kept_versions(present).noting_unkept(flushed(present, version), undo, version)
             return replace(present.next_version(), used_bucket_epochs=table)
 
-        async def everywhere() -> Admin | Failure:
+        async def everywhere() -> EpochIds | Failure:
             undo = self._undo_for(buckets, spared, by, is_partial)
             kinds = _replication_kinds(self._view, buckets, spared)
             may_delete_by_key = not all(one.uses_consensus and not one.converting for one in kinds)
@@ -127,8 +128,8 @@ class BucketEpochChanges(Component):
             if holds.holds_any([*buckets, *names_matching(buckets, holds.until_ms)]):
                 return Failure("unavailable", "a backup is being restored")
             result = await self._empty(buckets, flushed, undo, spared=spared)
-            if needs_all and isinstance(result, Admin) and result.document["unreached"]:
-                return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
+            if needs_all and isinstance(result, EpochIds) and result.unreached:
+                return Failure("unknown", f"the flush has not reached {', '.join(result.unreached)} yet")
             return result
 
         run_command(everywhere(), reply)
@@ -148,7 +149,7 @@ class BucketEpochChanges(Component):
         undo: Undo | None,
         force: bool = False,
         spared: Sequence[bytes] = (),
-    ) -> Admin | Failure:
+    ) -> EpochIds | Failure:
         """Decide the change `emptied`. With an `undo`, the buckets keep their keys for a rollback."""
         if undo is None:
             return await self._decide_change(buckets, emptied, force, spared)
@@ -162,7 +163,7 @@ class BucketEpochChanges(Component):
         return await self._decide_change(buckets, emptied, force, spared, keeping)
 
     def roll_back(
-        self, bucket: bytes, undo_id: int, by: Author, reply: Reply, force: bool = False, if_changed: int = 0
+        self, bucket: bytes, undo_id: int, by: Author, reply: Reply[EpochIds], force: bool = False, if_changed: int = 0
     ) -> None:
         """Roll back, as described for `interface.undo.UndoAdmin.roll_back`."""
 
@@ -175,7 +176,7 @@ class BucketEpochChanges(Component):
             table = versions.rolled_back(bucket, undo_to_roll_back(versions, bucket, undo_id), undo, version)
             return _require_whole_transactions(present, table, lost)
 
-        async def decided() -> Admin | Failure:
+        async def decided() -> EpochIds | Failure:
             change = partial(rolled_back, await self._trace_survey.lost_disks())
             if not self._view.serves:
                 return Failure("unavailable", self._rings.why_not_serving)
@@ -226,8 +227,11 @@ class BucketEpochChanges(Component):
             if not members or any(map(self._node.pressure.is_quiet, members)) or clock.monotonic_ms() >= ends_ms:
                 return members
 
-    def take(self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply, force: bool = False) -> None:
-        """Take one step of a load or rollback, as described for `interface.store.ClusterAdmin.change_bucket_epoch`."""
+    def take(
+        self, bucket: bytes, step: BucketEpochStep, staged: int, reply: Reply[EpochIds], force: bool = False
+    ) -> None:
+        """Take one step of a load (`interface.calls.buckets`). For a rollback, `staged` is 0, or the ring version that
+        the bucket's last change must have."""
         if step == "rollback":
             self.roll_back(bucket, 0, Author("rollback"), reply, force, if_changed=staged)
             return
@@ -246,22 +250,22 @@ class BucketEpochChanges(Component):
                 case "prune":
                     return kept_versions(present).noting_losses(table.without_previous(bucket, version), "pruned")
 
-        async def taken() -> Admin | Failure:
+        async def taken() -> EpochIds | Failure:
             if self._view.region_of and step == "stage" and (failure := self._unreachable_region_failure(bucket)):
                 return failure
             return await self._decide_change([bucket], changed, force or step in ("cancel", "prune"))
 
         run_command(taken(), reply)
 
-    def swap(self, staged: Mapping[bytes, int], reply: Reply, force: bool = False) -> None:
-        """Make staged epochs live, as described for `interface.store.ClusterAdmin.swap_buckets`."""
+    def swap(self, staged: Mapping[bytes, int], reply: Reply[EpochIds], force: bool = False) -> None:
+        """Make the staged epochs of all these buckets live, or of none."""
         buckets = list(staged)
 
         def swapped(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names(buckets)
             return kept_versions(present).noting_losses(present.bucket_epochs.swapped_in(staged, version), "load")
 
-        async def decided() -> Admin | Failure:
+        async def decided() -> EpochIds | Failure:
             if self._view.region_of:
                 one_of_each = {self._view.bucket(name).scheme: name for name in buckets}.values()
                 unreachable = next(filter(None, map(self._unreachable_region_failure, one_of_each)), None)
@@ -293,7 +297,7 @@ class BucketEpochChanges(Component):
         view, peers = self._view, self._peers
         members = [*filter(peers.usable, view.other_numbers)]
         reports = await status_reports(peers, members, ASK_TIMEOUT_MS)
-        owed = {member: report["hints"]["homes"] for member, report in reports.items()}
+        owed = {member: list(report.hints.homes) for member, report in reports.items()}
         owed[self._ports.number] = peers.names(list(self._storage.hints.backlog_by_replica))
         behind = [
             member
@@ -312,7 +316,7 @@ class BucketEpochChanges(Component):
         force: bool = False,
         spared: Sequence[bytes] = (),
         prepare: Callable[[list[int]], Awaitable[Change]] | None = None,
-    ) -> Admin | Failure:
+    ) -> EpochIds | Failure:
         """Have the members decide `change`, and reply with the new epochs of the first of `buckets`.
 
         Once `change` has passed the checks, `prepare` gets the unreachable members, and returns the final change.
@@ -354,7 +358,7 @@ class BucketEpochChanges(Component):
         elif away:  # A leader among them may still read the old keys under its lease.
             await pause(self._ports, GRANT_MS)
         entry, unreached = decided.entry(buckets[0] if buckets else ALL_BUCKETS), self._peers.names(away)
-        return Admin({"live": entry.live, "previous": entry.previous, "staged": entry.staged, "unreached": unreached})
+        return EpochIds(entry.live, entry.previous, entry.staged, unreached)
 
 
 def _check_names(buckets: Sequence[bytes]) -> None:

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.interface.backups.history import Interval, Span, intervals
+from quorate.interface.calls.backups import HistoryStatus
 from quorate.interface.reports.node_report import HistoryReport
-from quorate.interface.store import Admin
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.history import HistorySetting
 from quorate.net.waits import pause
@@ -55,7 +55,7 @@ class History(Component):
         setting = self._view.metadata.history
         return "" if setting is None else setting.destination
 
-    def turn_on(self, destination: str, key_id: str, key: bytes, reply: Reply) -> None:
+    def turn_on(self, destination: str, key_id: str, key: bytes, reply: Reply[HistoryStatus]) -> None:
         def change(present: ClusterMetadata) -> ClusterMetadata:
             after, before = present.next_version(), present.history
             if before is None or before.destination != destination:
@@ -66,17 +66,17 @@ class History(Component):
 
         run_command(self._apply(change), reply)
 
-    def turn_off(self, reply: Reply) -> None:
+    def turn_off(self, reply: Reply[HistoryStatus]) -> None:
         run_command(self._apply(lambda present: replace(present.next_version(), used_history=msgspec.UNSET)), reply)
 
-    async def _apply(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Admin | Failure:
+    async def _apply(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> HistoryStatus | Failure:
         def changes_nothing() -> bool:
             return change(self._view.metadata).history == self._view.metadata.history
 
         return await self._decisions.apply(change, changes_nothing) or self.document()
 
-    def document(self) -> Admin:
-        return Admin({"history": msgspec.to_builtins(self.report())})
+    def document(self) -> HistoryStatus:
+        return HistoryStatus(self.report())
 
     def report(self) -> HistoryReport | None:
         setting = self._view.metadata.history

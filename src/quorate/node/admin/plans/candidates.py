@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -23,6 +23,7 @@ from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, W
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.gossip.peers import WITHDRAWN_ERROR
+from quorate.interface.reports.documents import CandidateDocument
 from quorate.metadata.client_settings import ClientSettings, differing_settings
 from quorate.metadata.contents import without_secrets
 from quorate.metadata.messages import Candidacy, CandidacyReply
@@ -132,18 +133,23 @@ class Candidates(Component):
             if (settings := differing_settings([waiting[one.id] for one in workers], own))
         ]
 
-    def rows(self) -> list[dict[str, Any]]:
+    def rows(self) -> list[CandidateDocument]:
         """Describe each current candidate for `quorate members`."""
         now_ms = self._ports.clock.monotonic_ms()
-        fields = ("name", "id", "host", "zone", "weight", "peer_address", "client_address")
         return [
-            {
-                **{field: getattr(found, field) for field in fields},
-                **({"region": found.region} if found.region else {}),
-                **({"spare": True} if found.spare_workers else {}),
-                "heard_s_ago": round((now_ms - when_ms) / 1000, 1),
-            }
-            for found, when_ms in sorted(self.current_candidates(), key=lambda pair: pair[0].name)
+            CandidateDocument(
+                one.name,
+                one.id,
+                one.host,
+                one.zone,
+                one.weight,
+                one.peer_address,
+                one.client_address,
+                round((now_ms - when_ms) / 1000, 1),
+                one.region,
+                bool(one.spare_workers),
+            )
+            for one, when_ms in sorted(self.current_candidates(), key=lambda pair: pair[0].name)
         ]
 
     async def _restore_identity(self, former: Member, reply: CandidacyReply) -> CandidacyReply:

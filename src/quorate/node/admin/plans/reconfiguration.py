@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import Side, side_of
+from quorate.interface.calls.members import ForceCost
 from quorate.interface.membership import (
     NO_REMEDY,
     AlignWorkers,
@@ -41,7 +42,7 @@ from quorate.interface.membership import (
     check_remedy,
 )
 from quorate.interface.partial_transactions import Survey, apply_remedy, refusal_reasons, remedy_warnings
-from quorate.interface.store import Admin
+from quorate.interface.reports.documents import Flow, NamedNode, PlanDocument, PlannedShare, TransfersDocument
 from quorate.metadata.contents import ClusterMetadata, decode_ring_value
 from quorate.metadata.placement.pin_sizes import BucketSizes
 from quorate.metadata.placement.stages import move_member
@@ -111,11 +112,11 @@ class Reconfiguration(Component):
 
     # --- commands ---
 
-    def plan(self, change: MembershipChange, reply: Reply) -> None:
+    def plan(self, change: MembershipChange, reply: Reply[PlanDocument]) -> None:
         """Reply with what `change` would do, and with anything that would block it. Nothing is changed."""
         run_command(self._preview_plan(change), reply)
 
-    async def _preview_plan(self, change: MembershipChange) -> Admin | Failure:
+    async def _preview_plan(self, change: MembershipChange) -> PlanDocument | Failure:
         if failure := await wait_for_majority(self._node):
             return failure
         survey = await self._survey_traces_for(change)
@@ -124,26 +125,31 @@ class Reconfiguration(Component):
         found, buckets = self._plan(present, change, stored)
         self._previewed_sizes = {} if stored is None else {found.id: stored}
         document = self._plan_document(found, buckets, stored or {})
-        if stored is None and document["copies"]:
-            document["bytes_unknown"] = True
+        warnings = document.warnings
         if stored is None and _has_pinned_buckets(present):
-            document["warnings"].append(_SIZES_UNKNOWN_WARNING)
+            warnings.append(_SIZES_UNKNOWN_WARNING)
         begun = started(present, found, buckets)
         removal = _removal_options(change)
         apply_remedy(begun, removal.remedy)
-        document["blocked"] = plan_obstacles(self._view, self._peers, begun, removal.stopped)
-        document["blocked"] += refusal_reasons(begun, survey, removal.remedy)
-        document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(removal.remedy)]
-        document["warnings"] += self._candidates.setting_warnings(found.after.members)
+        blocked = plan_obstacles(self._view, self._peers, begun, removal.stopped)
+        blocked += refusal_reasons(begun, survey, removal.remedy)
+        warnings += [*self._liveness_warnings(change), *remedy_warnings(removal.remedy)]
+        warnings += self._candidates.setting_warnings(found.after.members)
         if len(found.after.members) > len(present.ring.members):
-            document["warnings"] += balance_warnings(present.ring.partitions, len(found.after.members))
-        return Admin(document)
+            warnings += balance_warnings(present.ring.partitions, len(found.after.members))
+        return replace(
+            document, warnings=warnings, blocked=blocked, bytes_unknown=stored is None and document.copies > 0
+        )
 
-    def commit(self, change: MembershipChange, plan_id: str, reply: Reply, amend: Amendment | None = None) -> None:
+    def commit(
+        self, change: MembershipChange, plan_id: str, reply: Reply[TransfersDocument], amend: Amendment | None = None
+    ) -> None:
         """Begin the plan for `change`, if it still has the id `plan_id`, and reply with its progress."""
         run_command(self._commit_plan(change, plan_id, amend), reply)
 
-    async def _commit_plan(self, change: MembershipChange, plan_id: str, amend: Amendment | None) -> Admin | Failure:
+    async def _commit_plan(
+        self, change: MembershipChange, plan_id: str, amend: Amendment | None
+    ) -> TransfersDocument | Failure:
         if isinstance(change, Removal) and change.stopped and not change.even_if_running:
             advice = "Stop it first, or leave out --stopped so that it hands over its data"
             await self._check_stopped(self._members_named(change.target), advice)
@@ -172,15 +178,23 @@ class Reconfiguration(Component):
 
         return await self._decide_and_report(begun)
 
-    def abort(self, reply: Reply) -> None:
+    def abort(self, reply: Reply[TransfersDocument]) -> None:
         """Abort the current plan, unless reads have already moved to the new replicas."""
         run(self._decide_and_report(abort_plan), reply)
 
-    def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
+    def force(
+        self,
+        lost: list[str],
+        reply: Reply[TransfersDocument],
+        even_if_running: bool = False,
+        remedy: Remedy = NO_REMEDY,
+    ) -> None:
         """Remove the `lost` members without a majority. Refuses if any of them answers, unless `even_if_running`."""
         run_command(self._force_removal(lost, even_if_running, remedy), reply)
 
-    async def _force_removal(self, lost: list[str], even_if_running: bool, remedy: Remedy) -> Admin | Failure:
+    async def _force_removal(
+        self, lost: list[str], even_if_running: bool, remedy: Remedy
+    ) -> TransfersDocument | Failure:
         numbers = self._lost_members(lost)
         if not even_if_running:
             await self._check_stopped(numbers, "Use `quorate leave`, or stop it first")
@@ -189,18 +203,18 @@ class Reconfiguration(Component):
         if failure := await self._decisions.force(_apply_and_check_remedy(after, survey, remedy)):
             return failure
         progress = await self._progress_reports.report_plan_progress()
-        return Admin(progress.document | cost) if cost["warnings"] else progress
+        return replace(progress, warnings=cost.warnings, losses=cost.losses)
 
-    def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy = NO_REMEDY) -> None:
+    def preview_force(self, lost: list[str], reply: Reply[ForceCost], remedy: Remedy = NO_REMEDY) -> None:
         """Reply with the data that `force` would lose, and with anything that would block it."""
         run_command(self._preview_force(lost, remedy), reply)
 
-    async def _preview_force(self, lost: list[str], remedy: Remedy) -> Admin:
+    async def _preview_force(self, lost: list[str], remedy: Remedy) -> ForceCost:
         numbers = self._lost_members(lost)
         after, cost = _forced_metadata_and_loss(self._view.metadata, numbers, remedy)
         apply_remedy(after, remedy)
         blocked = refusal_reasons(after, await self._trace_survey.run_survey(numbers, remedy), remedy)
-        return Admin({**cost, "blocked": blocked} if blocked else cost)
+        return replace(cost, blocked=blocked)
 
     async def _survey_traces_for(self, change: MembershipChange) -> Survey:
         """Ask the members whether `change` could leave a transaction half applied."""
@@ -256,7 +270,9 @@ class Reconfiguration(Component):
         log.warning("the cluster has not accepted this node's new address yet: %s", failure.message)
         return ADDRESS_RETRY_MS
 
-    async def _decide_and_report(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Admin | Failure:
+    async def _decide_and_report(
+        self, change: Callable[[ClusterMetadata], ClusterMetadata]
+    ) -> TransfersDocument | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         failure = await wait_for_majority(self._node) or await self._decisions.decided(change)
@@ -341,7 +357,7 @@ class Reconfiguration(Component):
             raise CallerError(f"no member is named '{name}'. Members: {', '.join(one.name for one in members)}")
         return [member.number for member in found]
 
-    def _plan_document(self, plan: Plan, buckets: BucketTable, stored: dict[bytes, int]) -> dict[str, Any]:
+    def _plan_document(self, plan: Plan, buckets: BucketTable, stored: dict[bytes, int]) -> PlanDocument:
         view = self._view
         after = {member.number: member for member in plan.after.members}
         before = {member.number: member for member in view.ring.members}
@@ -354,41 +370,39 @@ class Reconfiguration(Component):
         at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
         regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
         effects = [*regional, *sizes.describe_moves(names)]
-        return {
-            "id": plan.id,
-            "kind": plan.kind,
-            "joining": _describe_members(one for one in plan.after.members if one.number not in before),
-            "leaving": _describe_members(one for one in view.ring.members if one.number not in after),
-            "ring_version": plan.version,
-            "partitions_moved": len(plan.moves),
-            "fewest_moves": plan.fewest_moves,
-            "copies": copies,
-            "n_before": defaults.n,
-            "n_after": n_after,
-            "bytes": sizes.copied_bytes(),
-            "layout_before": _layout_digest(side_of(view.ring), view.metadata.buckets),
-            "layout_after": _layout_digest(plan.after, buckets),
-            "flows": [
-                {"from": names[source], "to": names[target], "partitions": count}
-                for (source, target), count in plan.flows().items()
-            ],
-            "members": [
-                {
-                    "name": names[share.number],
-                    "weight": all_members[share.number].weight,
-                    "owns_before": share.owned_before,
-                    "owns_after": share.owned_after,
-                    "copies_before": sum(count for count, _ in share.copies.values()),
-                    "copies_after": sum(count for _, count in share.copies.values()),
-                    "bytes_before": sizes.bytes_before(share),
-                    "bytes_after": sizes.bytes_after(share),
-                }
+        return PlanDocument(
+            id=plan.id,
+            kind=plan.kind,
+            joining=_describe_members(one for one in plan.after.members if one.number not in before),
+            leaving=_describe_members(one for one in view.ring.members if one.number not in after),
+            ring_version=plan.version,
+            partitions_moved=len(plan.moves),
+            fewest_moves=plan.fewest_moves,
+            copies=copies,
+            n_before=defaults.n,
+            n_after=n_after,
+            bytes=sizes.copied_bytes(),
+            layout_before=_layout_digest(side_of(view.ring), view.metadata.buckets),
+            layout_after=_layout_digest(plan.after, buckets),
+            flows=[Flow(names[source], names[target], count) for (source, target), count in plan.flows().items()],
+            members=[
+                PlannedShare(
+                    name=names[share.number],
+                    weight=all_members[share.number].weight,
+                    owns_before=share.owned_before,
+                    owns_after=share.owned_after,
+                    copies_before=sum(count for count, _ in share.copies.values()),
+                    copies_after=sum(count for _, count in share.copies.values()),
+                    bytes_before=sizes.bytes_before(share),
+                    bytes_after=sizes.bytes_after(share),
+                )
                 for share in plan.shares
             ],
-            "warnings": [*plan.warnings, *loss_warnings(at_risk), *sizes.warnings()],
-            **({"losses": msgspec.to_builtins(at_risk)} if at_risk else {}),
-            **({"consequences": effects} if effects else {}),
-        }
+            warnings=[*plan.warnings, *loss_warnings(at_risk), *sizes.warnings()],
+            blocked=[],
+            losses=at_risk,
+            consequences=effects,
+        )
 
 
 def _has_pinned_buckets(metadata: ClusterMetadata) -> bool:
@@ -422,7 +436,7 @@ def _apply_and_check_remedy(begun: ClusterMetadata, survey: Survey, remedy: Reme
 
 def _forced_metadata_and_loss(
     present: ClusterMetadata, lost: list[int], remedy: Remedy
-) -> tuple[ClusterMetadata, dict[str, Any]]:
+) -> tuple[ClusterMetadata, ForceCost]:
     """Return the metadata after `quorate force` removes the `lost` members, and a report of the data lost with them.
 
     Raises `CallerError`.
@@ -435,8 +449,8 @@ def _forced_metadata_and_loss(
     for risk in permanently_refused(after):
         bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket
         warnings.append(f"reads and writes are refused in {bucket}: {risk.text}. {risk.remedy}")
-    return after, {"warnings": warnings, "losses": msgspec.to_builtins(at_risk)}
+    return after, ForceCost(warnings, at_risk)
 
 
-def _describe_members(members: Iterable[Member]) -> list[dict[str, str]]:
-    return [{"name": member.name, "id": member.id} for member in members]
+def _describe_members(members: Iterable[Member]) -> list[NamedNode]:
+    return [NamedNode(member.name, member.id) for member in members]

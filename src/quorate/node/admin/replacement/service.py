@@ -16,9 +16,15 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.interface.reports.documents import AutoReplaceDocument, ClusterDocument, MemberStatus, SpareStatus
+from quorate.interface.reports.documents import (
+    AutoReplaceDocument,
+    ClusterDocument,
+    MemberStatus,
+    PlanDocument,
+    SpareStatus,
+    TransfersDocument,
+)
 from quorate.interface.reports.node_report import AutoReplaceReport
-from quorate.interface.store import Admin
 from quorate.metadata.auto_replace import ATTEMPTS_KEPT_MAX, Attempt
 from quorate.metadata.contents import ClusterMetadata, quorums
 from quorate.metadata.plans.succession import abort_plan
@@ -51,7 +57,7 @@ class AutoReplacement(Component):
         decisions: RingDecisions,
         candidates: Candidates,
         reconfiguration: Reconfiguration,
-        status: Callable[[Callable[[Admin], None]], None],
+        status: Callable[[Callable[[ClusterDocument], None]], None],
     ) -> None:
         super().__init__(node)
         self._decisions = decisions
@@ -86,13 +92,13 @@ class AutoReplacement(Component):
 
     # --- commands ---
 
-    def show(self, reply: Reply) -> None:
-        self._status(lambda status: reply(Admin(status.document["auto_replace"])))
+    def show(self, reply: Reply[AutoReplaceDocument]) -> None:
+        self._status(lambda status: reply(status.auto_replace))
 
-    def set_delay(self, delay_s: int, reply: Reply) -> None:
+    def set_delay(self, delay_s: int, reply: Reply[AutoReplaceDocument]) -> None:
         run_command(self._apply(partial(_changed, delay_s=delay_s, attempts=[])), reply)
 
-    def forget_spare(self, name: str, reply: Reply) -> None:
+    def forget_spare(self, name: str, reply: Reply[AutoReplaceDocument]) -> None:
         def forget(present: ClusterMetadata) -> ClusterMetadata:
             spares = present.auto_replace.spares
             if any(host.name == name and host.is_spare for host in self._waiting()):
@@ -103,8 +109,8 @@ class AutoReplacement(Component):
 
         run_command(self._apply(forget), reply)
 
-    async def _apply(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Admin | Failure:
-        return await self._decisions.apply(change) or await Wait[Admin | Failure](self.show)
+    async def _apply(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> AutoReplaceDocument | Failure:
+        return await self._decisions.apply(change) or await Wait[AutoReplaceDocument | Failure](self.show)
 
     # --- reports ---
 
@@ -197,7 +203,7 @@ class AutoReplacement(Component):
 
     async def _survey_and_act(self, delay_ms: int) -> float:
         """Take the next step if it is due, and return the time until the next survey."""
-        status = msgspec.convert((await Wait[Admin](self._status)).document, ClusterDocument)
+        status = await Wait[ClusterDocument](self._status)
         situation = self._situation(status.members)
         step = decide(situation)
         wait_ms = min(SURVEY_INTERVAL_MAX_MS, delay_ms / 4)
@@ -216,14 +222,14 @@ class AutoReplacement(Component):
 
     async def _begin(self, situation: Situation, takeover: Takeover) -> str:
         """Preview and commit the plan, as an operator would. Returns the reason if it has not begun."""
-        preview = await Wait[Admin | Failure](partial(self._reconfiguration.plan, takeover.change))
+        preview = await Wait[PlanDocument | Failure](partial(self._reconfiguration.plan, takeover.change))
         if isinstance(preview, Failure):
             return preview.message
-        if reason := _why_plan_is_unfit(situation, takeover, preview.document):
+        if reason := _why_plan_is_unfit(situation, takeover, preview):
             return reason
         mark = partial(_mark_automatic, situation, takeover)
-        commit = partial(self._reconfiguration.commit, takeover.change, preview.document["id"], amend=mark)
-        outcome = await Wait[Admin | Failure](commit)
+        commit = partial(self._reconfiguration.commit, takeover.change, preview.id, amend=mark)
+        outcome = await Wait[TransfersDocument | Failure](commit)
         if isinstance(outcome, Failure):
             self.audit(takeover.command, outcome.message)
             return outcome.message
@@ -255,15 +261,15 @@ def _changed(present: ClusterMetadata, **changes: Any) -> ClusterMetadata:
     return replace(present.next_version(), used_auto_replace=replace(present.auto_replace, **changes))
 
 
-def _why_plan_is_unfit(situation: Situation, takeover: Takeover, plan: dict[str, Any]) -> str:
-    if takeover.by and len(plan["joining"]) != len(takeover.by.workers):
+def _why_plan_is_unfit(situation: Situation, takeover: Takeover, plan: PlanDocument) -> str:
+    if takeover.by and len(plan.joining) != len(takeover.by.workers):
         return f"the workers of {takeover.by.name} have changed"
-    added_bytes = {one["name"]: one["bytes_after"] - one["bytes_before"] for one in plan["members"]}
+    added_bytes = {one.name: one.bytes_after - one.bytes_before for one in plan.members}
     shortages = [
         lacks_room(name, len(workers), room_bytes, sum(max(0, added_bytes.get(one.name, 0)) for one in workers))
         for name, workers, room_bytes in rooms_by_host(situation.members, takeover.by)
     ]
-    return "; ".join(filter(None, [*plan["blocked"], *shortages]))
+    return "; ".join(filter(None, [*plan.blocked, *shortages]))
 
 
 def _mark_automatic(

@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 from msgspec import UNSET, convert
+from msgspec.structs import asdict, replace
 
 from quorate import __version__
 from quorate.base.databases import BUCKETS
@@ -39,15 +40,16 @@ from quorate.interface.reports.node_report import (
     PeerLink,
     RecentLatency,
     SweepReport,
+    TransferReport,
     TreesReport,
 )
-from quorate.interface.store import Admin
+from quorate.interface.reports.reply import read_reply
 from quorate.metadata.placement.regions import owners_by_region, tokens_by_member
 from quorate.metadata.plans.risks import Risk, find_risks
 from quorate.net.waits import run
 from quorate.node.admin.reports.links import combine_links, link_reports, unstable_pairs
 from quorate.node.admin.reports.messages import StatusReply, StatusRequest
-from quorate.node.admin.reports.region_lag import region_lags, regions_document
+from quorate.node.admin.reports.region_lag import describe_regions, region_lags
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.disks.disk_health import DiskHealth
@@ -58,14 +60,12 @@ POSSIBLY_LOST_MS: Final = 60_000.0
 NAMED_BUCKETS_MAX: Final = 32
 """The most buckets in one list of a node's report."""
 _WITHDRAWN_TEXT: Final = "they exchange no data until a hung disk recovers"
-OLD_COUNTER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
-"""Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
 
 
-async def status_reports(peers: Peers, members: Sequence[int], timeout_ms: int) -> dict[int, dict[str, Any]]:
+async def status_reports(peers: Peers, members: Sequence[int], timeout_ms: int) -> dict[int, NodeReport]:
     """Ask `members` for their reports (`Inspection.report`). Those that do not answer in time are left out."""
     found = await answers(peers, members, lambda id: StatusRequest(id, timeout_ms), timeout_ms)
-    return {member: msgspec.json.decode(reply.report) for member, reply in found.items()}
+    return {member: read_reply(NodeReport, msgspec.json.decode(reply.report)) for member, reply in found.items()}
 
 
 class ReplacementReports(Protocol):
@@ -89,7 +89,7 @@ class Inspection(Component):
         disk: DiskHealth,
         anti_entropy: Callable[[], dict[str, Any]],
         sweep: Callable[[], dict[str, Any]],
-        transfer: Callable[[], dict[str, Any]],
+        transfer: Callable[[], TransferReport],
         out_of_touch: Callable[[], str],
         lacking: Callable[[], str],
         overload: Callable[[], OverloadReport],
@@ -121,19 +121,14 @@ class Inspection(Component):
         """The ring version for which `_risks` was computed."""
         serve_questions(node.peers, StatusRequest, self._answer_status_request)
 
-    def report(self) -> dict[str, Any]:
-        """This node's `NodeReport` in the form of its JSON."""
-        report: dict[str, Any] = msgspec.to_builtins(self._own_report())
-        return report
-
-    async def _report_with_links(self) -> dict[str, Any]:
+    async def _report_with_links(self) -> NodeReport:
         if self.measure_links is None:
             return self.report()
         links = await Wait[dict[int, PeerLink]](self.measure_links)
         named = {self._view.names[number]: link for number, link in links.items() if number in self._view.names}
-        return self.report() | {"network": msgspec.to_builtins(named)}
+        return replace(self.report(), network=named)
 
-    def _own_report(self) -> NodeReport:
+    def report(self) -> NodeReport:
         now_ms = self._ports.clock.monotonic_ms()
         state = "fenced" if self._read_only_mode.no_growth_reason else "up" if self._view.is_member else "left"
         reason = self._read_only_mode.no_growth_reason
@@ -193,7 +188,7 @@ class Inspection(Component):
             groups=groups,
             tasks=self._ports.tasks.report(),
             jobs=self._ports.tasks.jobs.report(),
-            counters=_with_earlier_names(self._ports.counters),
+            counters=dict(sorted(self._ports.counters.items())),
             regions=regions or UNSET,
             links=link_reports(self._node) or UNSET,
             lost_connections=self._node.cross_region.links.lost_connections() or UNSET,
@@ -242,15 +237,15 @@ class Inspection(Component):
             peers[self._view.names[number]] = PeerHealth(opinion.state, reason, round(opinion.latency_ms, 3))
         return peers
 
-    def status(self, reply: Callable[[Admin], None]) -> None:
+    def status(self, reply: Callable[[ClusterDocument], None]) -> None:
         """Reply with the report of every member, or with the reason why it sent none."""
         run(self._all_reports(), lambda found: reply(self._status_document(found)))
 
-    async def _all_reports(self) -> dict[int, dict[str, Any]]:
+    async def _all_reports(self) -> dict[int, NodeReport]:
         others = await self._reports_of_others()
         return others | {self._ports.number: await self._report_with_links()}
 
-    async def _reports_of_others(self) -> dict[int, dict[str, Any]]:
+    async def _reports_of_others(self) -> dict[int, NodeReport]:
         """Late members are asked again if they still send, or are so distant that a lost packet explains the delay."""
         timeout_ms = self._ports.options.request_timeout_ms // 2
         asked_ms = self._ports.clock.monotonic_ms()
@@ -265,44 +260,43 @@ class Inspection(Component):
             reports |= await status_reports(self._peers, late, 2 * timeout_ms)
         return reports
 
-    def _status_document(self, reports: dict[int, dict[str, Any]]) -> Admin:
-        """Build a `ClusterDocument`. Reports are passed on as they came, because a newer node may have added fields."""
+    def _status_document(self, reports: dict[int, NodeReport]) -> ClusterDocument:
         ring = self._view.ring
         tokens = tokens_by_member(ring)
-        members = []
-        for member in ring.members:
-            if member.number in reports:
-                report = reports[member.number]
-            elif self._ports.transport.connected(member.number):
-                report = {"state": "silent", "reason": "connected, but did not answer in time"}
-            else:
-                report = {"state": "unreachable", "reason": "no connection"}
-            members.append({**msgspec.to_builtins(member), "tokens": tokens[member.number], "report": report})
-        by_name = {member["name"]: member["report"] for member in members}
-        regions = regions_document(ring.members, by_name, self._view.bucket(DEFAULTS).properties)
-        for region in regions:
-            region["deciding"] = region["region"] == next(iter(owners_by_region(ring)))
-        document = {
-            "cluster_id": ring.cluster_id,
-            "ring_version": ring.version,
-            "feature_level": self._view.metadata.level,
-            "partitions": ring.partitions,
-            "seen_by": self._peers.names([self._ports.number])[0],
-            "members": members,
-            **({"regions": regions} if regions else {}),
-        }
-        status = convert(document, ClusterDocument)
-        document |= {
-            "warnings": msgspec.to_builtins(self._warnings(status)),
-            "awaited": msgspec.to_builtins(self._possibly_lost_members(status.members)),
-            "auto_replace": msgspec.to_builtins(self.replacement.describe(status.members)),
-            "secret_rotating": len(self._view.metadata.secrets) > 1,
-            "links": msgspec.to_builtins(combine_links(status.members)),
-            "unstable_pairs": msgspec.to_builtins(unstable_pairs(status.members)),
-            "network": msgspec.to_builtins(describe_network(status, self._bucket_quorums())),
-            "is_local": self.is_local,
-        }
-        return Admin(document)
+        members = [
+            MemberStatus(
+                **asdict(one),
+                tokens=tokens[one.number],
+                report=reports.get(one.number) or self._missing_report(one.number),
+            )
+            for one in ring.members
+        ]
+        defaults = self._view.bucket(DEFAULTS).properties
+        status = ClusterDocument(
+            ring.cluster_id,
+            ring.version,
+            ring.partitions,
+            self._peers.names([self._ports.number])[0],
+            members,
+            feature_level=self._view.metadata.level,
+            regions=describe_regions(members, defaults, next(iter(owners_by_region(ring)))) or UNSET,
+            awaited=self._possibly_lost_members(members),
+            auto_replace=self.replacement.describe(members),
+            secret_rotating=len(self._view.metadata.secrets) > 1,
+            links=combine_links(members),
+            unstable_pairs=unstable_pairs(members),
+            is_local=self.is_local,
+        )
+        return replace(
+            status, warnings=self._warnings(status), network=describe_network(status, self._bucket_quorums())
+        )
+
+    def _missing_report(self, member: int) -> NodeReport:
+        """Its JSON has only two fields, so that no reader takes the other fields' defaults for figures."""
+        document = {"state": "unreachable", "reason": "no connection"}
+        if self._ports.transport.connected(member):
+            document = {"state": "silent", "reason": "connected, but did not answer in time"}
+        return read_reply(NodeReport, document)
 
     def _bucket_quorums(self) -> list[BucketQuorum]:
         named = {text_of(name): bucket.properties for name, bucket in self._view.named().items() if name != DEFAULTS}
@@ -345,9 +339,4 @@ class Inspection(Component):
         return AwaitedMembers([member.name for member in members if member.name in names], remedy)
 
     async def _answer_status_request(self, question: StatusRequest) -> StatusReply:
-        return StatusReply(question.id, msgspec.json.encode(await self._report_with_links()))
-
-
-def _with_earlier_names(counters: dict[str, int]) -> dict[str, int]:
-    earlier = {OLD_COUNTER_NAMES[name]: count for name, count in counters.items() if name in OLD_COUNTER_NAMES}
-    return dict(sorted((counters | earlier).items()))
+        return StatusReply(question.id, msgspec.json.encode((await self._report_with_links()).document))

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
+
+from msgspec.structs import replace
 
 from quorate.base.errors import DamagedRecord, StorageError
-from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
+from quorate.base.keyspace import canonical_name, check_bucket_name, check_key, slot_of_name, storage_key
 from quorate.base.limits import PREVIEW_BYTES_MAX, REPLICAS_MAX
 from quorate.dynamo.gossip.answers import Answers, GatherOperation, Wait, answers
 from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Elements, Record, Sibling, decode_record, encode_record
+from quorate.interface.reports.documents import CollectionCopy, KeyCopy, SiblingCopy, WhereDocument
 from quorate.interface.reports.key_copies import NO_ANSWER, compare_copies
-from quorate.interface.store import Admin
 from quorate.net.messages import Status
 from quorate.net.waits import together
 from quorate.node.common.component import Component
@@ -52,7 +54,12 @@ TYPE_NAMES_BY_KIND: Final = {
 _PREVIEWED_KINDS: Final = (COUNTER, HASH, LIST, SET, SORTED_SET)
 _REPLICA_STATE_NAMES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
 
-Document = dict[str, Any]
+
+async def describe_key(node: NodeContext, bucket: bytes, key: bytes) -> WhereDocument:
+    """Raises `CallerError` for an invalid name."""
+    check_bucket_name(bucket)
+    check_key(key)
+    return await KeyInspection(node, bucket, key).describe()
 
 
 class KeyInspection(Component):
@@ -67,7 +74,7 @@ class KeyInspection(Component):
         self._replicas = tuple(dict.fromkeys((*self._placement.write_replicas, *self._placement.all_replicas)))
         self._timeout_ms = self._ports.options.request_timeout_ms // 2 + int(self._peers.patience_ms(self._replicas))
 
-    async def describe(self) -> Admin:
+    async def describe(self) -> WhereDocument:
         reached = [one for one in self._view.names if one == self._ports.number or self._peers.connected(one)]
         asked = [one for one in self._view.other_numbers if not self._peers.has_stopped(one)]
         # With several regions, a key can have more replicas than one message may list.
@@ -76,19 +83,19 @@ class KeyInspection(Component):
         records, *found = await together([Wait(self._read_replicas), *searches])
         holders = {one for replies in found for one, reply in replies.items() if reply.status == Status.OK}
         hints = await self._hints_on(sorted(holders))
-        replicas = [self._name(one) | self._describe_answer(records.get(one)) for one in self._replicas]
-        document = {
-            "bucket": self._bucket.decode(errors="backslashreplace"),
-            "key": self._key.decode(errors="backslashreplace"),
-            "slot": slot_of_name(canonical_name(self._bucket, self._key)),
-            "partition": self._partition,
-            "preference_list": self._peers.names(list(self._placement.read_replicas)),
-            "fallbacks": self._peers.names(list(self._placement.fallbacks)),
-            "replicas": replicas,
-            "hints": hints,
-            "sides": [self._peers.names(reached)],
-        }
-        return Admin(compare_copies(document))
+        replicas = [self._describe_answer(one, records.get(one)) for one in self._replicas]
+        document = WhereDocument(
+            bucket=self._bucket.decode(errors="backslashreplace"),
+            key=self._key.decode(errors="backslashreplace"),
+            slot=slot_of_name(canonical_name(self._bucket, self._key)),
+            partition=self._partition,
+            preference_list=self._peers.names(list(self._placement.read_replicas)),
+            fallbacks=self._peers.names(list(self._placement.fallbacks)),
+            replicas=replicas,
+            hints=hints,
+            sides=[self._peers.names(reached)],
+        )
+        return compare_copies(document)
 
     def _read_replicas(self, done: Callable[[Answers], None]) -> None:
         own = self._ports.number
@@ -132,48 +139,46 @@ class KeyInspection(Component):
         body = encode_record(record)
         return ReadReply(0, Status.OK, digest_of(self._stored_key, body), body)
 
-    async def _hints_on(self, holders: list[int]) -> list[Document]:
+    async def _hints_on(self, holders: list[int]) -> list[KeyCopy]:
         """Describe the hints on `holders` and on this node."""
         found = await together([self._read_hints(holders, (replica,), full=True) for replica in self._replicas])
         return [
-            self._name(holder) | {"for": self._peers.names([replica])[0]} | self._describe_answer(reply)
+            replace(self._describe_answer(holder, reply), replica=self._peers.names([replica])[0])
             for replica, replies in zip(self._replicas, found, strict=True)
             for holder, reply in sorted((replies | {self._ports.number: self._read_own_hint(replica)}).items())
             if reply.body
         ]
 
-    def _name(self, member: int) -> Document:
-        region = {"region": self._view.region_of.get(member, "")} if self._view.region_of else {}
-        return {"node": self._peers.names([member])[0], **region}
-
-    def _describe_answer(self, answer: ReadReply | None) -> Document:
+    def _describe_answer(self, member: int, answer: ReadReply | None) -> KeyCopy:
+        region = self._view.region_of.get(member, "") if self._view.region_of else None
+        copy = partial(KeyCopy, self._peers.names([member])[0], region=region)
         if answer is None:
-            return {"state": NO_ANSWER}
+            return copy(NO_ANSWER)
         state = _REPLICA_STATE_NAMES.get(answer.status) or Status(answer.status).name.lower().replace("_", " ")
         if not answer.body:
-            return {"state": state}
+            return copy(state)
         record = decode_record(answer.body)
         now_ms = self._ports.clock.wall_ms()
-        return {
-            "state": state,
-            "digest": f"{answer.digest:016x}",
-            "record_bytes": len(answer.body),
-            "clock": {self._actor_name(actor): counter for actor, counter in record.clock.items()},
-            "siblings": [self._describe_sibling(sibling, now_ms) for sibling in record.siblings],
-            "cells": _describe_elements(record, now_ms),
-        }
+        return copy(
+            state,
+            digest=f"{answer.digest:016x}",
+            record_bytes=len(answer.body),
+            clock={self._actor_name(actor): counter for actor, counter in record.clock.items()},
+            siblings=[self._describe_sibling(sibling, now_ms) for sibling in record.siblings],
+            cells=_describe_elements(record, now_ms),
+        )
 
-    def _describe_sibling(self, sibling: Sibling, now_ms: int) -> Document:
+    def _describe_sibling(self, sibling: Sibling, now_ms: int) -> SiblingCopy:
         is_live = sibling.kind != TOMBSTONE and not 0 < sibling.expiry_ms <= now_ms
-        return {
-            "dot": f"{self._actor_name(sibling.actor)}:{sibling.counter}",
-            "tombstone": sibling.kind == TOMBSTONE,
-            "unix_ms": sibling.time >> 16,
-            "expiry_ms": sibling.expiry_ms,
-            "content_type": sibling.content_type,
-            "value_bytes": len(sibling.value),
-            "preview": _preview(sibling.value) if is_live else None,
-        }
+        return SiblingCopy(
+            dot=f"{self._actor_name(sibling.actor)}:{sibling.counter}",
+            tombstone=sibling.kind == TOMBSTONE,
+            unix_ms=sibling.time >> 16,
+            expiry_ms=sibling.expiry_ms,
+            content_type=sibling.content_type,
+            value_bytes=len(sibling.value),
+            preview=_preview(sibling.value) if is_live else None,
+        )
 
     def _actor_name(self, actor: Actor) -> str:
         return f"{self._peers.names([member_of(actor)])[0]}@{epoch_of(actor):x}"
@@ -189,18 +194,18 @@ def _preview(value: bytes) -> str:
     return value[:end].decode(errors="backslashreplace") + "…"
 
 
-def _describe_elements(record: Record, now_ms: int) -> list[Document]:
+def _describe_elements(record: Record, now_ms: int) -> list[CollectionCopy]:
     """For each data type in the record, the number of elements, the time of the latest write, and the expiry. A counter
     has one element for each node that has incremented it."""
     expiry_ms = key_epoch_of(record, 0).expiry_ms
     return [
-        {
-            "type": name,
-            "count": paged_in(found[0]).count if are_paged(found) else len(found),
-            "unix_ms": max([element.time for element in found]) >> 16,
-            "expiry_ms": expiry_ms,
-            "preview": None if 0 < expiry_ms <= now_ms else _preview_of_members(kind, found, now_ms),
-        }
+        CollectionCopy(
+            type=name,
+            count=paged_in(found[0]).count if are_paged(found) else len(found),
+            unix_ms=max([element.time for element in found]) >> 16,
+            expiry_ms=expiry_ms,
+            preview=None if 0 < expiry_ms <= now_ms else _preview_of_members(kind, found, now_ms),
+        )
         for kind, name in TYPE_NAMES_BY_KIND.items()
         if (found := elements_of_type(record.elements, kind))
     ]

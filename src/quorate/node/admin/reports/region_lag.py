@@ -7,26 +7,23 @@ It is at least the age of the oldest unconfirmed write, so it keeps growing when
 
 from __future__ import annotations
 
-from typing import Any
+from msgspec import UNSET
 
-from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.metadata.placement.regions import members_by_region
+from quorate.interface.reports.documents import MemberStatus, RegionStatus
+from quorate.interface.reports.node_report import NodeReport, RegionLag
 from quorate.node.common.context import NodeContext
 
-Document = dict[str, Any]
 DELAY_VALID_MS = 10_000.0
 """An older measurement may stem from a backlog that has drained, so the round trip replaces it."""
 
 
-def region_lags(node: NodeContext) -> dict[str, Document]:
-    """Return the lag of each other region: how long a write takes to reach it (`delay_ms`, None if unknown), how many
-    `hints` this node holds for it, and the age of the oldest hint (`hints_s`).
-    """
+def region_lags(node: NodeContext) -> dict[str, RegionLag]:
+    """Return the lag of each other region behind this node."""
     return {region: _region_lag(node, region) for region in node.view.regions if region != node.view.region}
 
 
-def _region_lag(node: NodeContext, region: str) -> Document:
+def _region_lag(node: NodeContext, region: str) -> RegionLag:
     members = [number for number, name in node.view.region_of.items() if name == region]
     now_ms = node.ports.clock.monotonic_ms()
     distance_ms = node.peers.detector.distance_ms
@@ -40,49 +37,38 @@ def _region_lag(node: NodeContext, region: str) -> Document:
     ]
     if backlog := node.cross_region.backlogs.current().get(region):
         delays.append(now_ms - backlog.since_ms - max(map(distance_ms, members)) / 2)
-    return {
-        "delay_ms": _longest(delays),
-        "hints": sum(count.hints for count in kept),
-        "hints_s": round((now_ms - min(count.since_ms for count in kept)) / 1000, 1) if kept else 0.0,
-    }
+    oldest_s = round((now_ms - min(count.since_ms for count in kept)) / 1000, 1) if kept else 0.0
+    return RegionLag(_longest(delays), sum(count.hints for count in kept), oldest_s)
 
 
 def _longest(delays_ms: list[float]) -> float | None:
     return round(max(0.0, *delays_ms), 1) if delays_ms else None
 
 
-def regions_document(members: list[Member], reports: dict[str, Document], defaults: BucketProperties) -> list[Document]:
-    """Summarise the members' reports by region: nodes, nodes that are up, and lag. Empty if there is one region.
-
-    A region that is too small to store buckets with the `defaults` also gets the field `nodes_needed`.
-    """
-    regions = members_by_region(members)
-    if len(regions) == 1:
+def describe_regions(members: list[MemberStatus], defaults: BucketProperties, deciding: str) -> list[RegionStatus]:
+    """Summarise the members' reports by region. Empty if there is one region."""
+    reports: dict[str, list[NodeReport]] = {}
+    for member in members:
+        reports.setdefault(member.region, []).append(member.report)
+    if len(reports) == 1:
         return []
-    wanted = defaults.regions.split(",") if defaults.regions else list(regions)
-    large = [region for region in wanted if len(regions.get(region, ())) >= defaults.n]
+    wanted = defaults.region_names or list(reports)
+    large = [region for region in wanted if len(reports.get(region, ())) >= defaults.n]
     return [
-        {
-            "region": region,
-            "nodes": len(found),
-            "up": sum(reports[member.name]["state"] == "up" for member in found),
-            **({"nodes_needed": defaults.n} if large and region in wanted and region not in large else {}),
-            "behind": {
-                other: _combine_reports([reports[member.name].get("regions", {}).get(region) for member in senders])
-                for other, senders in regions.items()
-                if other != region
-            },
-        }
-        for region, found in regions.items()
+        RegionStatus(
+            region,
+            len(found),
+            sum(one.state == "up" for one in found),
+            region == deciding,
+            {other: _combined_lag(region, senders) for other, senders in reports.items() if other != region},
+            defaults.n if large and region in wanted and region not in large else UNSET,
+        )
+        for region, found in reports.items()
     ]
 
 
-def _combine_reports(found: list[Document | None]) -> Document:
-    """Combine what the nodes of one region report about another region."""
-    told = [each for each in found if each is not None]
-    delays = [each["delay_ms"] for each in told if each["delay_ms"] is not None]
-    return {
-        "delay_ms": _longest(delays),
-        "hints": sum(each["hints"] for each in told),
-        "hints_s": max([each["hints_s"] for each in told], default=0.0),
-    }
+def _combined_lag(region: str, reports: list[NodeReport]) -> RegionLag:
+    """Combine what the nodes of another region report about `region`."""
+    lags = [one.regions[region] for one in reports if one.regions and region in one.regions]
+    delays = [one.delay_ms for one in lags if one.delay_ms is not None]
+    return RegionLag(_longest(delays), sum(one.hints for one in lags), max([one.hints_s for one in lags], default=0.0))

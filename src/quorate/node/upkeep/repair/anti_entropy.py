@@ -234,7 +234,6 @@ class NodeAntiEntropy(AntiEntropy):
             "compared": compared_count,
             "all_compared_within_s": oldest_s,
             "trees_being_built": being_built,
-            "unready_trees": being_built,  # The first release's name for `trees_being_built`, kept for compatibility.
             "received": counters.get("records_received_in_repair", 0),
             "sent": counters.get("records_sent_in_repair", 0),
             "given_up": counters.get("exchanges_given_up", 0),

@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import groupby
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -25,6 +25,7 @@ from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.gossip.gossiper import NOT_BOOTSTRAPPED
 from quorate.dynamo.ring.schemes import Scheme, sources_awaited
 from quorate.dynamo.ring.transition import Stage
+from quorate.interface.reports.node_report import AwaitedPartitions, TransferReport
 from quorate.metadata.current_ring import BOOTSTRAPPED_KEY
 from quorate.metadata.placement.joint import JointPlacement
 from quorate.node.common.component import Component
@@ -272,21 +273,21 @@ class PlanBootstrap(Component):
 
     # --- reports for operators ---
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> TransferReport:
         """Return this node's progress for `quorate transfers`, and the members that its partitions wait for."""
         elapsed_s = max(0.001, (self._ports.clock.monotonic_ms() - self._began_ms) / 1000)
         received = self._ports.counters.get("records_received_in_repair", 0) - self._records_at_start
         size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._bytes_at_start
         job = self._ports.tasks.jobs.find("rebalance")
-        return {
-            "partitions": self.total,
-            "partitions_left": self._partitions_left(),
-            "received_records": received if self.total else 0,
-            "received_bytes": size_bytes if self.total else 0,
-            "bytes_per_s": round(size_bytes / elapsed_s) if self.waiting else 0,
-            "seconds_left": job.seconds_left if job is not None and self.waiting else None,
-            "waits_for": self._report_rows(),
-        }
+        return TransferReport(
+            partitions=self.total,
+            partitions_left=self._partitions_left(),
+            received_records=received if self.total else 0,
+            received_bytes=size_bytes if self.total else 0,
+            bytes_per_s=round(size_bytes / elapsed_s) if self.waiting else 0,
+            seconds_left=job.seconds_left if job is not None and self.waiting else None,
+            waits_for=self._report_rows(),
+        )
 
     def _partitions_left(self) -> int:
         """The partitions that have not had their first comparison, in which nearly all data arrives. It is 0 only when
@@ -294,16 +295,16 @@ class PlanBootstrap(Component):
         uncopied = sum(not any(compared.values()) for compared in self.waiting.values())
         return max(1, uncopied) if self.waiting else 0
 
-    def _report_rows(self) -> list[dict[str, Any]]:
+    def _report_rows(self) -> list[AwaitedPartitions]:
         groups: dict[tuple[int, ...], list[int]] = {}
         for (_, partition), awaited in self._members_awaited(sorted(self.waiting)).items():
             groups.setdefault(tuple(awaited), []).append(partition)
         return [
-            {
-                "partitions": sorted(set(partitions)),
-                "members": self._peers.names(list(members)),
-                "reason": "to be compared with, or copied from, these replicas",
-            }
+            AwaitedPartitions(
+                partitions=sorted(set(partitions)),
+                members=self._peers.names(list(members)),
+                reason="to be compared with, or copied from, these replicas",
+            )
             for members, partitions in sorted(groups.items())[:REPORT_ROWS_MAX]
         ]
 

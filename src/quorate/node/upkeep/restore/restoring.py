@@ -15,11 +15,12 @@ different writes look like one.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
@@ -37,6 +38,8 @@ from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.actor import FIRST_EPOCH_RANDOM_BITS, first_epoch
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.interface.calls.call import Reply
+from quorate.interface.calls.restores import HeldWrites, RestoredKeys, RestoreTarget
 from quorate.interface.merged_backups import Source, holds_elements_expired_in, may_merge, outcome_of, outlives
 from quorate.interface.store import Admin, RestoredRecord
 from quorate.metadata.bucket_epochs import LOAD_CANCELLED_ERROR
@@ -77,7 +80,7 @@ _BUSY_FAILURE: Final = Failure(
 
 class RestoreService(Component):
     """Prepares this node for a restore, and merges batches of a backup's records into their replicas. Implements
-    `interface.store.ClusterAdmin.begin_restore`, `restore` and `hold_writes`."""
+    the calls of `interface.calls.restores`."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
@@ -87,7 +90,7 @@ class RestoreService(Component):
         self._running_batches = 0
         self._job_timers: dict[str, Cancellable] = {}
 
-    def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
+    def begin(self, bucket: bytes, known_epoch: int, reply: Reply[RestoreTarget]) -> None:
         """Check that this node can take part in a restore, and report whether `bucket` is empty here."""
         if known_epoch > first_epoch(self._ports.clock.wall_ms(), 0) + EPOCHS_AHEAD_MAX:
             problem = (
@@ -99,10 +102,10 @@ class RestoreService(Component):
         else:
             self._storage.epochs.skip_epochs_past(known_epoch, lambda: run(self._report_emptiness(bucket), reply))
 
-    def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+    def hold(self, bucket: bytes, duration_ms: int, reply: Reply[HeldWrites]) -> None:
         """Refuse clients' writes to `bucket` for `duration_ms`."""
         held = self._node.write_holds.hold(bucket, duration_ms)
-        reply(Admin({"held_ms": duration_ms}) if held else _BUSY_FAILURE)
+        reply(HeldWrites(duration_ms) if held else _BUSY_FAILURE)
 
     def note_progress(self, backup_id: str, done: int, total: int | None) -> Admin | Failure:
         """Update the job of a restore. It ends when the updates stop, because its command may have been killed."""
@@ -114,25 +117,25 @@ class RestoreService(Component):
             JOB_TIMEOUT_MS, partial(self._end_job, backup_id)
         )
         self._ports.tasks.jobs.update("restore", done, total, subject=backup_id)
-        return Admin({})
+        return Admin()
 
     def _end_job(self, backup_id: str) -> None:
         del self._job_timers[backup_id]
         self._ports.tasks.jobs.end("restore", backup_id)
 
-    async def _report_emptiness(self, bucket: bytes) -> Admin | Failure:
+    async def _report_emptiness(self, bucket: bytes) -> RestoreTarget | Failure:
         """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
         if refusal := self._not_writable_failure():
             return refusal
         if not await self._storage.tails.applied(bucket or ALL_BUCKETS):
-            return Admin({"empty": False, **self._bucket_states(bucket)})
+            return self._describe_target(bucket, False)
         try:
             found = await (self._holds_bucket(bucket) if bucket else self._holds_anything())
         except StorageError as error:
             return Failure("unavailable", str(error))
-        return Admin({"empty": not found, **self._bucket_states(bucket)})
+        return self._describe_target(bucket, not found)
 
-    def _bucket_states(self, bucket: bytes) -> dict[str, Any]:
+    def _describe_target(self, bucket: bytes, is_empty: bool) -> RestoreTarget:
         """Return the state of the cluster that `quorate restore` needs before it merges a backup, for example to skip
         buckets that are read-only or were replaced after the backup.
         """
@@ -142,16 +145,16 @@ class RestoreService(Component):
         grace = self._node.grace
         trusted_ms = {b"": grace.trusted_ms(bucket)} if bucket else grace.trusted_by_bucket_ms()
         graces_ms = {name.hex(): max(one, self._ports.options.collect_quiet_ms) for name, one in trusted_ms.items()}
-        return {
-            "cluster_id": metadata.ring.cluster_id,
-            "compares": True,
-            "grace_ms": min(graces_ms.values()),
-            "graces_ms": graces_ms,
-            "collected_ms": max([time_of(collected) for _, collected in stamps.values()], default=0),
-            "freed": table.complete_after,
-            "live": {"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
-            "read_only": [name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
-        }
+        return RestoreTarget(
+            empty=is_empty,
+            cluster_id=metadata.ring.cluster_id,
+            grace_ms=min(graces_ms.values()),
+            graces_ms=graces_ms,
+            collected_ms=max([time_of(collected) for _, collected in stamps.values()], default=0),
+            freed=table.complete_after,
+            live={"": table.shared.live, **{name.hex(): entry.live for name, entry in table.buckets.items()}},
+            read_only=[name.hex() for name, settings in metadata.buckets.buckets.items() if settings.read_only],
+        )
 
     async def _holds_anything(self) -> bool:
         if self._storage.hints.backlog_by_replica:
@@ -170,9 +173,9 @@ class RestoreService(Component):
         return False
 
     def restore_records(
-        self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
+        self, records: Sequence[RestoredRecord], reply: Reply[RestoredKeys], source: Source | None = None
     ) -> None:
-        def done(result: Admin | Failure) -> None:
+        def done(result: RestoredKeys | Failure) -> None:
             self._running_batches -= 1
             reply(result)
 
@@ -184,7 +187,7 @@ class RestoreService(Component):
             self._running_batches += 1
             run(self._restore_batch(records, source), done)
 
-    async def _restore_batch(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
+    async def _restore_batch(self, records: Sequence[RestoredRecord], source: Source | None) -> RestoredKeys | Failure:
         if self._may_send_blocks():
             await self._load.transfers.step()
         else:
@@ -230,7 +233,7 @@ class RestoreService(Component):
                 write.set_record(record)
         return True
 
-    async def _send_and_count(self, writes: list[_RestoredWrite], sent: list[_RestoredWrite]) -> Admin | Failure:
+    async def _send_and_count(self, writes: list[_RestoredWrite], sent: list[_RestoredWrite]) -> RestoredKeys | Failure:
         """Send the records in `sent` to their replicas. The reply counts the outcomes of all `writes`, including those
         that were not sent."""
         table = self._view.bucket_epochs
@@ -243,7 +246,7 @@ class RestoreService(Component):
             # Count the records that did not reach every replica. Only `bucket load` needs this count, so it covers only
             # contents that clients cannot see yet.
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
-            return Admin({**counted.document, "missed": missed}) if missed and isinstance(counted, Admin) else counted
+            return counted if isinstance(counted, Failure) else replace(counted, missed=missed)
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
 
@@ -352,7 +355,7 @@ class RestoreService(Component):
             if write.is_paged:
                 pages.require(write.key, write.record)
 
-    async def _count_outcomes(self, writes: list[_RestoredWrite]) -> Admin | Failure:
+    async def _count_outcomes(self, writes: list[_RestoredWrite]) -> RestoredKeys | Failure:
         """Read the restored keys back, and count how many have each `merged_backups.Outcome`."""
         now_ms = self._ports.clock.wall_ms
         began_ms = now_ms()
@@ -374,7 +377,7 @@ class RestoreService(Component):
             if failure is not None and failures >= READ_ATTEMPTS_MAX:
                 return Failure("unavailable", f"restored keys cannot be read: {failure.message}; restore again")
             await pause(self._ports, failures * _BUSY_FAILURE.retry_after_ms)
-        return Admin({"restored": 0, **+outcomes})
+        return replace(RestoredKeys(0), **outcomes)
 
     def _read_back(self, write: _RestoredWrite) -> Wait[GetResult | Failure]:
         properties = write.bucket.properties

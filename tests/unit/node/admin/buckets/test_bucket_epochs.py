@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
+from quorate.base.steps import run
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.interface.membership import Join
 from quorate.interface.reports.bucket_sizes import SizesRequest
@@ -119,7 +120,7 @@ def test_requests_during_a_bucket_swap_see_the_old_or_the_new_contents_and_no_re
     staged = admin_document(run_load_step(cluster, "stage"))["staged"]
     fill_bucket(cluster, stored_bucket(b"b", staged), b"new")
     replies: list[Any] = []
-    cluster.nodes[1].admin.change_bucket_epoch(b"b", "swap", staged, replies.append)
+    cluster.nodes[1].admin.epochs.take(b"b", "swap", staged, replies.append)
     cluster.world.run(delay_ms)
     assert set(read_all_values(cluster, node=4)) <= {b"old", b"new"} and len(read_all_values(cluster, node=3)) == len(
         KEYS
@@ -135,7 +136,7 @@ def with_a_swap_that_node_3_has_missed() -> MembershipCluster:
     fill_bucket(cluster, stored_bucket(b"b", staged), b"new")
     transmit = cluster.transmit
     cluster.transmit = lambda sender, target, message: None if target == 3 else transmit(sender, target, message)
-    cluster.nodes[1].admin.change_bucket_epoch(b"b", "swap", staged, lambda reply: None)
+    cluster.nodes[1].admin.epochs.take(b"b", "swap", staged, lambda reply: None)
     first, second, third = (node.view for node in cluster.nodes.values())
     cluster.run_until(lambda: first.version == second.version > third.version, "the swap is decided")
     cluster.transmit = transmit
@@ -326,7 +327,8 @@ def test_bucket_listings_and_their_cursors_reveal_only_buckets_that_the_user_may
     while True:
         page = cluster.call(
             partial(
-                permitted_bucket_sizes, cluster.nodes[1], account, SizesRequest(cursor=cursor, limit=2), lambda: False
+                run,
+                permitted_bucket_sizes(cluster.nodes[1], account, SizesRequest(cursor=cursor, limit=2), lambda: False),
             )
         )
         found, cursor = found + [one.name for one in page.buckets], page.cursor
@@ -362,7 +364,7 @@ def test_every_region_applies_a_bucket_swap_and_delete_and_counts_each_key_once(
 def test_the_write_block_of_a_restore_also_applies_to_a_bucket_that_was_deleted() -> None:
     cluster = MembershipCluster(1)
     delete_buckets(cluster, b"b")
-    admin_document(cluster.call(partial(cluster.nodes[1].admin.hold_writes, b"b", 5_000)))
+    admin_document(cluster.call(partial(cluster.nodes[1].admin.restores.hold, b"b", 5_000)))
     assert write(cluster, b"b", KEYS[0], b"v").kind == "unavailable"
 
 

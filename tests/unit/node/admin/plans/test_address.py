@@ -49,10 +49,10 @@ def test_a_new_address_is_recorded_as_soon_as_there_is_a_majority() -> None:
     restart_at_new_address(cluster, 2)
     cluster.world.run(120_000)
     assert cluster.nodes[2].ring().version == 1
-    report = cluster.nodes[2].admin.inspection.report()
+    report = cluster.nodes[2].admin.inspection.report().document
     assert report["state"] == "up" and "restart them with their new peer addresses" in report["reason"]
     cluster.join(3)
-    assert cluster.nodes[2].admin.inspection.report()["reason"] == ""
+    assert cluster.nodes[2].admin.inspection.report().document.document["reason"] == ""
     cluster.run_until(lambda: cluster.nodes[3].ring().version == 2, "it is told to the other one")
     assert cluster.nodes[3].ring().member(2) == cluster.own[2]
 

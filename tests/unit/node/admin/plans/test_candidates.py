@@ -15,11 +15,11 @@ from tests.support.clusters.membership_cluster import MembershipCluster, ask, ca
 
 
 def candidate_names(cluster: MembershipCluster) -> list[str]:
-    return [row["name"] for row in cluster.call(cluster.nodes[1].admin.members).document["candidates"]]
+    return [row["name"] for row in cluster.call(cluster.nodes[1].admin.progress.members).document["candidates"]]
 
 
 def plan_refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
-    result = cluster.call(lambda reply: cluster.nodes[1].admin.plan(change, reply))
+    result = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(change, reply))
     assert isinstance(result, Failure) and result.kind == "caller"
     return result.message
 

@@ -115,7 +115,7 @@ def test_a_zone_change_moves_replicas_and_keeps_the_tokens() -> None:
 
 def test_a_host_change_that_leaves_too_few_hosts_is_refused() -> None:
     cluster = MembershipCluster(3)
-    result = cluster.call(lambda reply: cluster.nodes[1].admin.plan(Relocate("n1", host="h2"), reply))
+    result = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(Relocate("n1", host="h2"), reply))
     assert isinstance(result, Failure)
     assert result.message == "n=3 needs 3 hosts, and only 2 would remain. Choose another host"
 
@@ -123,7 +123,7 @@ def test_a_host_change_that_leaves_too_few_hosts_is_refused() -> None:
 @pytest.mark.parametrize("change", [{}, {"zone": "z"}, {"zone": "z" * 261}, {"host": "a\nb"}])
 def test_unchanged_or_invalid_hosts_and_zones_are_refused(change: dict[str, str]) -> None:
     cluster = MembershipCluster(3)
-    result = cluster.call(lambda reply: cluster.nodes[1].admin.plan(Relocate("n1", **change), reply))
+    result = cluster.call(lambda reply: cluster.nodes[1].admin.plans.plan(Relocate("n1", **change), reply))
     assert isinstance(result, Failure) and result.kind == "caller"
 
 
@@ -133,8 +133,8 @@ def test_an_invalid_weight_is_refused_with_the_reason(weight: int) -> None:
     cluster = MembershipCluster(3)
     change, node = SetWeight("n1", weight=weight), cluster.nodes[2]
     for result in (
-        cluster.call(lambda reply: node.admin.plan(change, reply)),
-        cluster.call(lambda reply: node.admin.commit(change, "0" * 16, reply)),
+        cluster.call(lambda reply: node.admin.plans.plan(change, reply)),
+        cluster.call(lambda reply: node.admin.plans.commit(change, "0" * 16, reply)),
     ):
         assert isinstance(result, Failure) and result.kind == "caller" and "from 1 to 1000" in result.message
 

@@ -77,6 +77,6 @@ def test_a_plan_says_where_each_large_database_moves():
 def test_the_status_names_the_leader_of_each_database():
     cluster = started(4)
     fill(cluster, range(16))
-    members = cluster.call(cluster.nodes[1].admin.status).document["members"]
+    members = cluster.call(cluster.nodes[1].admin.inspection.status).document["members"]
     led = {name for member in members for name in member["report"].get("led_buckets", [])}
     assert led >= {None, *(name.decode() for name in BUCKETS.values())}

@@ -58,7 +58,7 @@ def test_the_plan_is_aborted_if_the_newcomer_never_connects() -> None:
     cluster = begin_first_join()
     cluster.world.run(30_000)
     assert cluster.stage(1) == Stage.CONNECT
-    document = cluster.call(cluster.nodes[1].admin.transfers).document
+    document = cluster.call(cluster.nodes[1].admin.progress.transfers).document
     assert "n2: not answering" in document["blocked"][0] and "abort" in document["blocked"][0]
     write_while(cluster, lambda: not cluster.steady())
     assert [member.number for member in cluster.ring_now().members] == [1]

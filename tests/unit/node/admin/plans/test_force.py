@@ -20,7 +20,7 @@ def cluster_with_one_survivor() -> MembershipCluster:
 
 
 def force_ring(cluster: MembershipCluster, node: int, lost: list[str]) -> Admin | Failure:
-    result: Admin | Failure = cluster.call(lambda reply: cluster.nodes[node].admin.force(lost, reply))
+    result: Admin | Failure = cluster.call(lambda reply: cluster.nodes[node].admin.plans.force(lost, reply))
     return result
 
 

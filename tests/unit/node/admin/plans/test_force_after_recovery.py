@@ -43,7 +43,7 @@ def kill_and_force_out(cluster: MembershipCluster, lost: tuple[int, ...]) -> Non
     for number in lost:
         cluster.kill(number)
     names = [f"n{number}" for number in lost]
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(names, reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(names, reply)), Admin)
     cluster.until_steady()
     left = [number for number in cluster.nodes if cluster.ports[number].alive]
     assert [member.number for member in cluster.ring_now().members] == left
@@ -104,7 +104,7 @@ def test_members_that_missed_two_forced_rings_catch_up_with_the_latest() -> None
     for number in (2, 3):
         cluster.cut(1, number)
     for _ in range(2):
-        assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(["n4", "n5"], reply)), Admin)
+        assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n4", "n5"], reply)), Admin)
     cluster.heal()
     cluster.until_steady()
     assert [member.number for member in cluster.ring_now().members] == [1, 2, 3]
@@ -128,7 +128,7 @@ def test_a_forced_plan_that_is_stuck_finishes_after_a_second_force() -> None:
         written_by_an_earlier_release(cluster, number)
     for number in (4, 5):
         cluster.kill(number)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(["n4", "n5"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n4", "n5"], reply)), Admin)
     cluster.world.run(60_000)
     assert [ring_chain_of(cluster, number).memory for number in (2, 3)] == [Memory.LOST, Memory.LOST]
     assert cluster.stage(1) is Stage.READ_OLD

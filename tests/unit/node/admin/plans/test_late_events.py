@@ -147,7 +147,7 @@ def test_a_voter_recovers_again_after_a_forced_ring_has_superseded_its_recovery(
     ledger.now = msgspec.structs.replace(ledger.now, younger_from=0)  # An earlier release wrote this form.
     for number in (3, 4, 5):
         cluster.kill(number)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.force(["n3", "n4", "n5"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.plans.force(["n3", "n4", "n5"], reply)), Admin)
     cluster.run_until(lambda: voter_memory(cluster, 2) == Memory.LOST, "it may have known this ring, and voted on it")
     cluster.until_steady()
     assert voter_memory(cluster, 2) == Memory.RECOVERED

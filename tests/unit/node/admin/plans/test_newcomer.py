@@ -67,7 +67,7 @@ def test_a_plan_that_waits_for_a_dead_newcomer_can_be_aborted_without_losing_wri
     cluster = kill_newcomer_in_stage(Stage.READ_OLD, after_ms)
     cluster.world.run(10_000)
     assert cluster.stage(1) == Stage.READ_OLD, "it died before it was filled"
-    document = cluster.call(cluster.nodes[1].admin.transfers).document
+    document = cluster.call(cluster.nodes[1].admin.progress.transfers).document
     assert document["stage"] == "read old" and "n4" in document["waiting"][0]
     write_all(cluster)
     assert isinstance(cluster.abort(2), Admin)

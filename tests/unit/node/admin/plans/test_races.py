@@ -28,7 +28,7 @@ def test_the_second_of_two_concurrent_plans_is_refused() -> None:
     plans = {number: cluster.plan(number, change)["id"] for number, change in changes.items()}
     results: dict[int, Admin | Failure] = {}
     for number, change in changes.items():
-        cluster.nodes[number].admin.commit(
+        cluster.nodes[number].admin.plans.commit(
             change, plans[number], lambda reply, number=number: results.update({number: reply})
         )  # type: ignore[misc]
     cluster.run_until(lambda: len(results) == 2, "both are answered")
@@ -47,8 +47,8 @@ def test_a_plan_that_is_committed_twice_runs_once() -> None:
     change = Leave("n4")
     plan = cluster.plan(1, change)["id"]
     results: list[Admin | Failure] = []
-    cluster.nodes[1].admin.commit(change, plan, results.append)
-    cluster.nodes[2].admin.commit(change, plan, results.append)
+    cluster.nodes[1].admin.plans.commit(change, plan, results.append)
+    cluster.nodes[2].admin.plans.commit(change, plan, results.append)
     cluster.run_until(lambda: len(results) == 2, "both are answered")
     assert sum(isinstance(result, Admin) for result in results) >= 1
     for result in results:
@@ -111,7 +111,7 @@ def test_a_metadata_change_survives_the_death_of_its_proposer_after_any_message(
     plan = cluster.plan(1, change)["id"]
     kill_after(cluster, 1, messages)
     answers: list[Admin | Failure] = []
-    cluster.nodes[1].admin.commit(change, plan, answers.append)
+    cluster.nodes[1].admin.plans.commit(change, plan, answers.append)
     cluster.world.run(30_000)
     dead = not cluster.ports[1].alive
     assert dead or messages > 6

@@ -7,12 +7,15 @@ import pytest
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import PREVIEW_BYTES_MAX
 from quorate.cli.inspection.where import print_replicas
+from quorate.interface.calls.reports import LocateKey
+from quorate.interface.reports.documents import WhereDocument
 from quorate.interface.reports.key_copies import compare_copies, join_sides
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.partial_replies import typed
 
 
 def where(cluster, node):
-    return cluster.call(lambda reply: cluster.nodes[node].admin.where(b"b", b"k", reply)).document
+    return cluster.call(lambda reply: cluster.nodes[node].admin.call(LocateKey(b"k", b"b"), reply)).document
 
 
 def written(copy):
@@ -36,7 +39,7 @@ def test_both_sides_of_a_partition_are_shown_with_their_hints_even_during_an_upg
     far = where(cluster, c)
     assert "agree" not in far["summary"], "one answer shows no agreement"
 
-    both = join_sides(near, [far])
+    both = join_sides(typed(WhereDocument, near), [typed(WhereDocument, far)]).document
     assert both["sides"][1] == [f"n{c}"]
     assert [one["lacks"] for one in both["replicas"]] == [[f"n{c}:1"], [f"n{c}:1"], [f"n{a}:2"]]
     assert sorted(one["for"] for one in both["hints"] if one["node"] == f"n{c}") == sorted([f"n{a}", f"n{b}"])
@@ -62,7 +65,7 @@ def test_a_value_is_cut_short_and_stays_text(value, preview, capfd):
     cluster.put(1, b"k", value, w=3)
     document = where(cluster, 1)
     assert {one["siblings"][0]["preview"] for one in document["replicas"]} == {preview}
-    print_replicas(document, wide=True)
+    print_replicas(typed(WhereDocument, document), wide=True)
     assert "\x1b" not in capfd.readouterr().out
 
 
@@ -76,7 +79,7 @@ def test_an_expired_value_is_not_shown():
 def test_two_actors_of_one_node_get_different_short_names():
     siblings = [{"dot": "n1@10:66"}, {"dot": "n1@f:1"}]
     copy = {"node": "n2", "state": "holds", "digest": "0", "clock": {"n1@10": 66, "n1@f": 1}, "siblings": siblings}
-    (found,) = compare_copies({"replicas": [copy]})["replicas"]
+    (found,) = compare_copies(typed(WhereDocument, {"replicas": [copy]})).document["replicas"]
     assert ([one["short_dot"] for one in found["siblings"]], found["short_clock"]) == (
         ["n1':2", "n1:1"],
         "{n1:1 n1':2}",

@@ -13,12 +13,13 @@ from quorate.cli.inspection.problems import problems_of
 from quorate.interface.reports.documents import ClusterDocument
 from tests.support.clusters.narrow_cluster import US, NarrowCluster
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.partial_replies import typed
 
 pytestmark = pytest.mark.extended
 
 
 def status_of(cluster: SmallCluster) -> dict[str, Any]:
-    return cluster.call(cluster.nodes[1].admin.status).document
+    return cluster.call(cluster.nodes[1].admin.inspection.status).document
 
 
 def test_a_backlog_is_shown_with_its_rate_and_the_time_that_it_will_take(capsys: pytest.CaptureFixture[str]) -> None:
@@ -91,4 +92,4 @@ def test_a_pair_that_keeps_reconnecting_is_named_but_a_restarted_or_crashed_node
     cluster.kill(4)
     status = status_of(cluster)
     assert [tuple(pair["nodes"]) for pair in status["unstable_pairs"]] == [("n2", "n3")]
-    assert any("n2" in line and "n3" in line for line in problems_of(status))
+    assert any("n2" in line and "n3" in line for line in problems_of(typed(ClusterDocument, status)))

@@ -6,7 +6,9 @@ import pytest
 
 from quorate.cli.inspection.problems import problems_of
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.reports.documents import ClusterDocument
 from quorate.interface.reports.network import join_sides
+from tests.support.protocols.partial_replies import typed
 from tests.support.scenarios.network_reports import status_under
 
 FIVE = ["n1", "n2", "n3", "n4", "n5"]
@@ -44,7 +46,7 @@ def test_the_evidence_decides_the_kind_of_fault(is_cut, links, expected):
 def test_a_partition_is_claimed_only_with_reports_from_both_sides():
     near, far = (status_under(FIVE, apart("n4", "n5"), seen_by=name) for name in ("n1", "n5"))
     assert (faults(near), faults(far)) == ([("silent", ["n4", "n5"])], [("silent", ["n1", "n2", "n3"])])
-    both = join_sides(near, [far])
+    both = join_sides(typed(ClusterDocument, near), [typed(ClusterDocument, far)]).document
     assert faults(both) == [("partition", ["n4", "n5"])]
     assert [side["nodes"] for side in both["network"]["sides"]] == [FIVE[:3], FIVE[3:]]
 
@@ -72,5 +74,5 @@ def test_a_dead_host_with_many_workers_is_one_fault_and_one_line():
     names = [f"h{host}.{worker}" for host in (1, 2, 3) for worker in range(1, 17)]
     status = status_under(names, apart(*names[32:]))
     assert [one["kind"] for one in status["network"]["sides"][0]["effects"]] == ["works"]
-    (line,) = [line for line in problems_of(status) if "h3" in line]
+    (line,) = [line for line in problems_of(typed(ClusterDocument, status)) if "h3" in line]
     assert "h3." not in line

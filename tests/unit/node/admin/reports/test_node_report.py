@@ -5,8 +5,11 @@ from __future__ import annotations
 import json
 
 from quorate.cli.inspection.problems import problems_of
+from quorate.interface.reports.documents import ClusterDocument
+from quorate.interface.reports.node_report import NodeReport
 from quorate.interface.store import Admin
 from tests.support.clusters.membership_cluster import MembershipCluster
+from tests.support.protocols.partial_replies import typed
 
 
 def configure(cluster, bucket, **changes):
@@ -15,7 +18,7 @@ def configure(cluster, bucket, **changes):
 
 
 def status_of(cluster):
-    return cluster.call(cluster.nodes[1].admin.status).document
+    return cluster.call(cluster.nodes[1].admin.inspection.status).document
 
 
 def test_the_report_declares_every_field_that_the_nodes_parts_supply():
@@ -26,14 +29,14 @@ def test_the_report_declares_every_field_that_the_nodes_parts_supply():
         "sweep": node.upkeep.scrub.report(),
         "groups": node.consensus.groups.report(),
     }
-    report = node.admin.inspection.report()
+    report = node.admin.inspection.report().document
     assert json.dumps({name: report[name] for name in parts}) == json.dumps(parts)
 
 
 def test_status_passes_on_the_fields_of_a_newer_node_and_invents_none_for_a_dead_one():
     cluster = MembershipCluster(3)
-    newer = cluster.nodes[2].admin.inspection.report() | {"added_later": 1}
-    cluster.nodes[2].admin.inspection.report = lambda: newer
+    newer = cluster.nodes[2].admin.inspection.report().document | {"added_later": 1}
+    cluster.nodes[2].admin.inspection.report = lambda: typed(NodeReport, newer)
     cluster.kill(3)
     _, second, third = status_of(cluster)["members"]
     assert second["report"] == newer
@@ -46,11 +49,11 @@ def test_status_names_a_full_bucket_once_until_its_limit_is_raised():
     for index in range(12):
         cluster.put(1, b"k%d" % index, bytes(100_000))
     cluster.world.run(5_000)
-    (line,) = problems_of(status_of(cluster))
+    (line,) = problems_of(typed(ClusterDocument, status_of(cluster)))
     assert "'b' is full" in line
     configure(cluster, b"b", max_size="1GB")
     cluster.world.run(5_000)
-    assert problems_of(status_of(cluster)) == []
+    assert problems_of(typed(ClusterDocument, status_of(cluster))) == []
 
 
 def test_only_the_leader_reports_that_it_leads_a_bucket():

@@ -5,7 +5,9 @@ import pytest
 from quorate.base.admission.overload import SOURCES_KEPT
 from quorate.base.admission.seats import Seat
 from quorate.cli.inspection.problems import problems_of
+from quorate.interface.reports.documents import ClusterDocument
 from tests.support.clusters.membership_cluster import MembershipCluster
+from tests.support.protocols.partial_replies import typed
 
 
 class Crowd:
@@ -39,10 +41,10 @@ class Crowd:
         self.queue.leave(running)
 
     def report(self):
-        return self.node.admin.inspection.report()["overload"]
+        return self.node.admin.inspection.report().document["overload"]
 
     def status(self):
-        return self.cluster.call(self.node.admin.status).document
+        return self.cluster.call(self.node.admin.inspection.status).document
 
 
 SENDERS = [("shop", "10.0.0.5")] * 20 + [("", "::1")] * 80
@@ -56,11 +58,11 @@ def test_a_peak_is_reported_with_its_senders_until_soon_after_its_end():
     assert report["gave_up_per_s"] == pytest.approx(500, rel=0.1)
     assert report["users"] == {"shop": 0.8, "default": 0.2}
     assert report["addresses"] == {"10.0.0.5": 0.8, "::1": 0.2}
-    (line,) = problems_of(crowd.status())
+    (line,) = problems_of(typed(ClusterDocument, crowd.status()))
     assert "shop 80%" in line and "10.0.0.5 80%" in line
 
     crowd.cluster.world.run(4_000)
-    assert problems_of(crowd.status()) == []
+    assert problems_of(typed(ClusterDocument, crowd.status())) == []
     report = crowd.report()
     assert report["overloaded_s"] >= 3 and report["gave_up"] == 3_000 and report["users"] == {}
 
@@ -100,7 +102,7 @@ def test_lasting_refusals_are_overload():
         crowd.node.ports.count("requests_shed")
         crowd.cluster.world.run(100)
     assert crowd.report()["refused_per_s"] == pytest.approx(10, rel=0.1)
-    assert len(problems_of(crowd.status())) == 1
+    assert len(problems_of(typed(ClusterDocument, crowd.status()))) == 1
 
 
 def test_the_meter_keeps_few_names_and_none_after_the_peak():
@@ -117,5 +119,5 @@ def test_a_node_of_an_earlier_release_reports_no_overload():
     crowd.run(4_000, SENDERS)
     status = crowd.status()
     del status["members"][1]["report"]["overload"]
-    (line,) = problems_of(status)
+    (line,) = problems_of(typed(ClusterDocument, status))
     assert line.startswith(f"{status['seen_by']} is overloaded")

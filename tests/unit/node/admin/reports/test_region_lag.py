@@ -14,7 +14,7 @@ EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 
 def regions_of(cluster: SmallCluster, node: int = 1) -> dict[str, dict[str, Any]]:
     """Return the lag of each region, as the cluster's status reports it."""
-    document = cluster.call(cluster.nodes[node].admin.status).document
+    document = cluster.call(cluster.nodes[node].admin.inspection.status).document
     return {found["region"]: found for found in document["regions"]}
 
 
@@ -38,7 +38,7 @@ def with_distant_region() -> SmallCluster:
 @pytest.mark.parametrize(("nodes", "warnings"), [(5, 1), (6, 0)])
 def test_status_warns_of_a_region_that_is_too_small_to_store_data(nodes: int, warnings: int) -> None:
     cluster = SmallCluster(nodes, regions=["eu", "us"])
-    problems = problems_of(cluster.call(cluster.nodes[1].admin.status).document)
+    problems = problems_of(cluster.call(cluster.nodes[1].admin.inspection.status))
     assert [line.split()[0] for line in problems if "Add nodes" in line] == ["us"] * warnings
 
 
@@ -73,5 +73,5 @@ def test_writes_that_wait_for_a_region_are_counted_with_their_age() -> None:
 
 def test_status_mentions_no_region_if_there_is_only_one() -> None:
     cluster = SmallCluster(3)
-    document = cluster.call(cluster.nodes[1].admin.status).document
+    document = cluster.call(cluster.nodes[1].admin.inspection.status).document
     assert "region" not in repr(document)

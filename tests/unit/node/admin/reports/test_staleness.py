@@ -48,7 +48,7 @@ def fetch_staleness(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -
 
 def request_staleness(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> list[Admin | Failure]:
     answers: list[Admin | Failure] = []
-    cluster.nodes[node].admin.staleness(bucket, answers.append)
+    cluster.nodes[node].admin.staleness.ask(bucket, answers.append)
     return answers
 
 

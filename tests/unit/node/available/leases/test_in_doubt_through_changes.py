@@ -50,8 +50,8 @@ def current_replicas(cluster: RedisCluster) -> tuple[int, ...]:
 def run_plan(cluster: RedisCluster, wanted: MembershipChange) -> None:
     """Carry out a plan while the node `fallback` is cut off."""
     node = cluster.nodes[cluster.first]
-    plan = cluster._call(partial(node.admin.plan, wanted)).document
-    result = cluster._call(partial(node.admin.commit, wanted, plan["id"]))
+    plan = cluster._call(partial(node.admin.plans.plan, wanted)).document
+    result = cluster._call(partial(node.admin.plans.commit, wanted, plan["id"]))
     assert isinstance(result, Admin), result
     others = set(cluster.running()) - {cluster.fallback}
     cluster.run_until(lambda: all(cluster.stage(one) is None for one in others), "the plan ends")

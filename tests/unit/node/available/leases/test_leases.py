@@ -90,8 +90,8 @@ def test_no_append_is_lost_while_the_first_replica_restarts(cluster: RedisCluste
 def test_no_append_is_lost_while_the_first_replica_leaves(cluster: RedisCluster) -> None:
     node, sessions, stages = cluster.nodes[cluster.second], {}, set()
     change = Leave(f"n{cluster.first}")
-    plan_id = MembershipCluster.call(cluster, lambda reply: node.admin.plan(change, reply)).document["id"]
-    node.admin.commit(change, plan_id, lambda result: None)
+    plan_id = MembershipCluster.call(cluster, lambda reply: node.admin.plans.plan(change, reply)).document["id"]
+    node.admin.plans.commit(change, plan_id, lambda result: None)
     for step in range(5_000):
         if cluster.first not in node.view.names:
             break

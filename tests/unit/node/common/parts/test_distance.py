@@ -243,7 +243,7 @@ def test_a_bucket_can_be_changed_in_a_cluster_with_distant_members() -> None:
 def test_status_includes_the_reports_of_distant_members() -> None:
     cluster = cluster_with_distant_nodes()
     for number in cluster.nodes:
-        result = cluster.call(cluster.nodes[number].admin.status)
+        result = cluster.call(cluster.nodes[number].admin.inspection.status)
         assert isinstance(result, Admin)
         assert [member["report"]["state"] for member in result.document["members"]] == ["up"] * len(REGION_BY_NODE)
 

@@ -11,6 +11,7 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
+from quorate.interface.calls.reports import LocateKey
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.net.messages import Status
 from quorate.node.common.parts.cross_region import _RelayedWrite
@@ -225,7 +226,7 @@ def test_the_where_command_reports_the_copies_in_all_regions() -> None:
     nodes = three_region_cluster()
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(10)
-    found = nodes.call(lambda reply: nodes.nodes[US[0]].admin.where(b"b", b"key", reply)).document
+    found = nodes.call(lambda reply: nodes.nodes[US[0]].admin.call(LocateKey(b"key", b"b"), reply)).document
     assert sorted(row["node"] for row in found["replicas"]) == [f"n{number}" for number in range(1, 10)]
     assert {row["region"] for row in found["replicas"][:3]} == {"us"}
     assert {row["state"] for row in found["replicas"]} == {"holds"}

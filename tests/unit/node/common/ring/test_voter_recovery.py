@@ -69,8 +69,8 @@ def test_a_wiped_member_serves_nothing_until_it_gets_the_ring() -> None:
         cluster.put(WIPED_NODE, KEYS[0], b"new", w=1),
         cluster.call(lambda reply: node.keys(KeysRequest(b"b"), reply)),
         set_ttl(cluster, WIPED_NODE, 9),
-        cluster.call(lambda reply: node.admin.commit(plan, "0" * 16, reply)),
-        cluster.call(node.admin.abort),
+        cluster.call(lambda reply: node.admin.plans.commit(plan, "0" * 16, reply)),
+        cluster.call(node.admin.plans.abort),
     ]
     for result in calls:
         assert isinstance(result, Failure) and result.kind == "unavailable", result

@@ -138,7 +138,7 @@ def test_the_preferred_leader_takes_over_again_when_it_returns():
 
 
 def test_status_names_the_leaders():
-    report = group_cluster().nodes[1].admin.inspection.report()
+    report = group_cluster().nodes[1].admin.inspection.report().document
     assert report["groups"] == {"leading": ["n1 n2 n3"], "tail_bytes": 0}
     assert report["counters"]["group_takeovers"] == 1
 
@@ -612,7 +612,7 @@ def test_each_group_scenario_catches_its_planted_bug():
 @pytest.mark.parametrize("after_ms", range(12))
 def test_writes_in_flight_succeed_while_the_feature_level_is_raised(after_ms):
     cluster = group_cluster(level=FEATURE_LEVEL_MIN)
-    cluster.nodes[1].admin.raise_feature_level(lambda reply: None)
+    cluster.nodes[1].admin.levels.raise_level(lambda reply: None)
     cluster.world.run(after_ms)
     clients = [cluster.client(node) for node in GROUP]
     for client in clients:

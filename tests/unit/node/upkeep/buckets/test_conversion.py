@@ -217,7 +217,7 @@ def test_a_member_that_was_forced_out_does_not_revive_an_unchosen_proposal(confl
     cluster.muted = set()
     cluster.world.run(2_000)
     assert isinstance(cluster.delete(second, b"k", None), PutResult)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[second].admin.force([f"n{first}"], reply)), Admin)
+    assert isinstance(cluster.call(lambda reply: cluster.nodes[second].admin.plans.force([f"n{first}"], reply)), Admin)
     cluster.until_steady()
     convert_bucket(cluster, conflicts)
     if rewritten:
@@ -333,7 +333,7 @@ def test_repeated_conversions_lose_no_data_under_writes_and_faults(seed: int) ->
         for writer in writers:
             writer.stopped |= rng.random() < 0.3
         if turn % 4 == 3:
-            cluster.nodes[rng.choice(cluster.running())].admin.abort(lambda result: None)
+            cluster.nodes[rng.choice(cluster.running())].admin.plans.abort(lambda result: None)
         cluster.muted = set()
         cluster.heal()
         if fault == "kill":

@@ -83,7 +83,7 @@ def test_an_entry_goes_after_the_longest_grace_and_later_backups_can_still_be_me
     delete_buckets(cluster, b"second")
     assert buckets_with_metadata(cluster) == {b"first", b"in use", b"second"}
     cluster.run_until(lambda: buckets_with_metadata(cluster) == {b"in use", b"second"}, limit_ms=8_000, step_ms=100)
-    state = admin_document(cluster.call(partial(cluster.nodes[1].admin.begin_restore, b"", 0)))
+    state = admin_document(cluster.call(partial(cluster.nodes[1].admin.restores.begin, b"", 0)))
     assert state["freed"] == deleted_version
     cluster.run_until(lambda: buckets_with_metadata(cluster) == {b"in use"}, limit_ms=20_000, step_ms=100)
     assert read_values(cluster, b"in use") == [b"new"]

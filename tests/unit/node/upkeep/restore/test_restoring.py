@@ -14,6 +14,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.epochs import EPOCHS_PER_BLOCK
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
+from quorate.interface.calls.restores import RestoredKeys
 from quorate.interface.store import Admin, RestoredRecord
 from quorate.node.upkeep.restore.restoring import EPOCHS_AHEAD_MAX
 from quorate.values.elements.changes import ADD, ASSIGN, Change
@@ -26,7 +27,7 @@ RECORD = encode_record(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")]))
 
 
 def begin_restore_everywhere(target: SmallCluster, known_epoch: int, bucket: bytes = b"") -> list[bool]:
-    answers = [target.call(partial(node.admin.begin_restore, bucket, known_epoch)) for node in target.nodes.values()]
+    answers = [target.call(partial(node.admin.restores.begin, bucket, known_epoch)) for node in target.nodes.values()]
     return [answer.document["empty"] for answer in answers]
 
 
@@ -43,7 +44,7 @@ def restore_into_new_cluster(old: SmallCluster, records: list[RestoredRecord], s
         begin_restore_everywhere(new, max(node.storage.epochs.reserved for node in old.nodes.values())) == [True] * size
     )
     answer = restore(new, records)
-    assert answer == Admin({"restored": len(records)})
+    assert answer == RestoredKeys(len(records))
     return new
 
 
@@ -89,12 +90,12 @@ def test_later_writes_and_deletes_win_over_a_repeated_restore() -> None:
     records = records_of(old)
     new = restore_into_new_cluster(old, records)
     put(new, b"new", 2)
-    assert restore(new, records, 3) == Admin({"restored": 0, "written_since": 1})
+    assert restore(new, records, 3) == RestoredKeys(0, written_since=1)
     assert new.values(1, b"k") == [b"new"]
     new.delete(1, b"k", None)
-    assert restore(new, records) == Admin({"restored": 0, "deleted_since": 1})
+    assert restore(new, records) == RestoredKeys(0, deleted_since=1)
     assert new.values(2, b"k") == []
-    assert restore(SmallCluster(), records_of(new)) == Admin({"restored": 0, "tombstones": 1})
+    assert restore(SmallCluster(), records_of(new)) == RestoredKeys(0, tombstones=1)
 
 
 @pytest.mark.parametrize(("conflicts", "outcome"), [("siblings", "restored"), ("none", "written_since")])
@@ -110,18 +111,18 @@ def test_a_restore_merges_or_reports_a_key_that_a_client_wrote_first(
         cluster.world.run(1_000)
         result = cluster.call(partial(cluster.nodes[1].put, PutRequest(b"b", b"k", changes=(change,))))
         assert isinstance(result, PutResult)
-    assert restore(new, records_of(old)) == Admin({"restored": 0, outcome: 1})
+    assert restore(new, records_of(old)) == RestoredKeys(0).amended(**{outcome: 1})
 
 
 @pytest.mark.parametrize("held", [b"", b"b"])
 def test_clients_cannot_write_while_a_restore_blocks_writes(held: bytes) -> None:
     cluster = SmallCluster()
     for node in cluster.nodes.values():
-        cluster.call(partial(node.admin.hold_writes, held, 1_000))
+        cluster.call(partial(node.admin.restores.hold, held, 1_000))
     for refused in (cluster.put(1, b"k", b"early"), cluster.delete(2, b"k", None)):
         assert isinstance(refused, Failure) and refused.kind == "unavailable"
     assert isinstance(cluster.put(1, b"k", b"v", bucket=b"other"), Failure) == (not held)
-    assert restore(cluster, [(b"b", b"k", RECORD)]) == Admin({"restored": 1})
+    assert restore(cluster, [(b"b", b"k", RECORD)]) == RestoredKeys(1)
     cluster.world.run(1_000)
     put(cluster, b"after the hold has expired")
 
@@ -135,12 +136,12 @@ def test_a_bucket_can_be_restored_under_another_name_in_the_same_cluster() -> No
     put(cluster, b"present")
     assert begin_restore_everywhere(cluster, 0) == [False] * 3
     assert begin_restore_everywhere(cluster, 0, b"before") == [True] * 3
-    assert restore(cluster, copy) == Admin({"restored": 1})
+    assert restore(cluster, copy) == RestoredKeys(1)
     assert cluster.values(1, b"k") == [b"present"]
     assert [sibling.value for sibling in cluster.get(2, b"k", bucket=b"before").siblings] == [b"old"]  # type: ignore[union-attr]
     put(cluster, b"changed", 2, bucket=b"before")
     later = [(b"before", key, body) for _, key, body in records_of(cluster) if _ == b"b"]
-    assert restore(cluster, later) == Admin({"restored": 1})
+    assert restore(cluster, later) == RestoredKeys(1)
     found = cluster.get(3, b"k", bucket=b"before")
     assert sorted(sibling.value for sibling in found.siblings) == [b"changed", b"present"]  # type: ignore[union-attr]
     assert begin_restore_everywhere(cluster, 0, b"before") == [False] * 3
@@ -149,7 +150,7 @@ def test_a_bucket_can_be_restored_under_another_name_in_the_same_cluster() -> No
 def test_a_restore_into_a_last_write_wins_bucket_keeps_one_value() -> None:
     new = SmallCluster(defaults=BucketProperties(conflicts="lww"))
     body = encode_record(Record({1: 1, 2: 1}, [Sibling(1, 1, 1 << 16, b"old"), Sibling(2, 1, 2 << 16, b"new")]))
-    assert restore(new, [(b"b", b"k", body)]) == Admin({"restored": 1})
+    assert restore(new, [(b"b", b"k", body)]) == RestoredKeys(1)
     assert [[one.value for one in decode_record(stored or b"").siblings] for stored in new.bodies(b"k")] == [
         [b"new"]
     ] * 3
@@ -158,7 +159,7 @@ def test_a_restore_into_a_last_write_wins_bucket_keeps_one_value() -> None:
 def test_a_restore_needs_w_replicas() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
-    assert restore(cluster, [(b"b", b"k", RECORD)]) == Admin({"restored": 1})
+    assert restore(cluster, [(b"b", b"k", RECORD)]) == RestoredKeys(1)
     cluster.kill(2)
     answer = restore(cluster, [(b"b", b"k", RECORD)])
     assert isinstance(answer, Failure) and answer.kind == "unavailable" and "1 of 1 records" in answer.message
@@ -170,10 +171,10 @@ def test_invalid_restores_are_refused() -> None:
     assert isinstance(answer, Failure) and answer.kind == "caller"
     node = cluster.nodes[1]
     epoch = node.storage.epochs.reserved + EPOCHS_AHEAD_MAX + EPOCHS_PER_BLOCK
-    answer = cluster.call(lambda reply: node.admin.begin_restore(b"", epoch, reply))
+    answer = cluster.call(lambda reply: node.admin.restores.begin(b"", epoch, reply))
     assert isinstance(answer, Failure) and "clock" in answer.message
     cluster.engines[2].failure = StorageError("the disk is gone")
-    answer = cluster.call(lambda reply: cluster.nodes[2].admin.begin_restore(b"", 0, reply))
+    answer = cluster.call(lambda reply: cluster.nodes[2].admin.restores.begin(b"", 0, reply))
     assert isinstance(answer, Failure) and "the disk is gone" in answer.message
     replies: list[Admin | Failure] = []
     for _ in range(RESTORE_BATCHES_MAX + 1):

@@ -258,7 +258,7 @@ def test_status_reports_the_progress_of_the_sweep() -> None:
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
     run_scrub(cluster, 1)
-    members = cluster.call(cluster.nodes[2].admin.status).document["members"]
+    members = cluster.call(cluster.nodes[2].admin.inspection.status).document["members"]
     told = members[0]["report"]["sweep"]
     assert (told["passes"], told["records_of_last_pass"], told["batches_waiting"]) == (1, 1, 0)
     assert told["last_pass_unix_ms"] <= cluster.ports[1].wall_ms()

@@ -5,19 +5,7 @@ Their replies keep their form across releases. Read `kv` first: it has Dynamo's 
 
 from __future__ import annotations
 
-from quorate.api.resp.commands.native import (
-    admin,
-    backup,
-    bucket_epochs,
-    exports,
-    kv,
-    member_changes,
-    queries,
-    relay,
-    tables,
-    transact,
-    users,
-)
+from quorate.api.resp.commands.native import admin, exports, kv, queries, relay, routing, transact
 
-_MODULES = (kv, exports, transact, queries, admin, bucket_epochs, backup, relay, member_changes, users, tables)
+_MODULES = (kv, exports, transact, queries, admin, routing, relay)
 COMMANDS = [command for module in _MODULES for command in module.COMMANDS]

@@ -23,28 +23,23 @@ from typing import Any, Final
 
 from quorate.api.arguments import Convert, integer_option, parse_cursor, parse_prefix
 from quorate.api.resp import replies
-from quorate.api.resp.command import ADMIN, READ, USUAL_ARGUMENTS_MAX, Command
+from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.overload_retries import FastPathSession
 from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.api.resp.traits import reads_named_bucket
-from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
 from quorate.base.keyspace import canonical_name, check_bucket_name, check_tag
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.data import feeds, indexes, paged_reads
-from quorate.data.rights import Need
 from quorate.data.run_command import run_command
 from quorate.data.session_settings import Options
 from quorate.data.typed import typed_reads
+from quorate.interface.calls.buckets import parse_name
 from quorate.interface.feeds import WAIT_MS_MAX
-from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.store import KeysPage, KeysRequest
-from quorate.values.indexes.declarations import Index, IndexChange, IndexType, feed_change
 
-_INDEX_TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number", b"TIME": "time"}
 _PAGE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
     b"CURSOR": parse_cursor,
@@ -136,50 +131,11 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
     _list_keys(pending, request, on_keys)
 
 
-def kv_index(connection: RespConnection, arguments: list[bytes]) -> None:
-    action = arguments[1].upper()
-    bucket = arguments[2]
-    rest = arguments[3:]
-    check_bucket_name(bucket)
-    if action == b"LIST" and not rest:
-        connection.server.store.indexes.progress(bucket, _reply_with_indexes(connection))
-    elif action == b"FIELDS" and not rest:
-        declared = connection.server.store.indexes.declared(bucket)
-        connection.reply(replies.json([index.field for index in declared if index.field]))
-    else:
-        connection.server.store.indexes.change(
-            _parse_index_change(action, bucket, rest), _reply_with_indexes(connection)
-        )
-
-
-def _reply_with_indexes(connection: RespConnection) -> Callable[[IndexesDocument | Failure], None]:
-    pending = connection.pending_reply()
-    return pending.unless_failed(lambda document: pending.fill(replies.json(document)))
-
-
-def _parse_index_change(action: bytes, bucket: bytes, rest: list[bytes]) -> IndexChange:
-    if action == b"DROP" and len(rest) == 1:
-        return IndexChange(bucket, drop=[_decode_name(rest[0])])
-    kind = _INDEX_TYPES.get(b"".join(rest[2:]).upper())
-    if action == b"CREATE" and len(rest) >= 2 and kind is not None:
-        return IndexChange(bucket, create=[Index(_decode_name(rest[0]), _decode_name(rest[1]), kind)])
-    raise CallerError(
-        "KV.INDEX takes CREATE bucket name field [TEXT|NUMBER|TIME], DROP bucket name, LIST bucket, or FIELDS bucket"
-    )
-
-
-def _decode_name(name: bytes) -> str:
-    try:
-        return name.decode()
-    except UnicodeDecodeError:
-        raise CallerError("the names of indexes and indexed fields must be UTF-8") from None
-
-
 def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
     options = parse_options(arguments, 3, _QUERY_OPTIONS)
     request = indexes.Query(
         arguments[1],
-        _decode_name(arguments[2]),
+        parse_name(arguments[2]),
         options.get(b"EQ"),
         options.get(b"FROM"),
         options.get(b"TO"),
@@ -202,13 +158,6 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
         pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial, b"WARN" in options))
 
     run_command(session, indexes.query(session, server.store, request), pending.unless_failed(on_page))
-
-
-def kv_feed(connection: RespConnection, arguments: list[bytes]) -> None:
-    action = arguments[1].upper()
-    if action not in (b"ON", b"OFF"):
-        raise CallerError("KV.FEED takes ON or OFF, and a bucket")
-    connection.server.store.indexes.change(feed_change(arguments[2], action == b"ON"), _reply_with_indexes(connection))
 
 
 def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -267,16 +216,6 @@ COMMANDS = [
         True,
     ),
     Command(
-        "kv.index",
-        kv_index,
-        3,
-        6,
-        "Create, drop or list the indexes of a bucket",
-        ADMIN,
-        group="kv",
-        need=lambda arguments: arguments[2] if arguments[1].upper() in (b"LIST", b"FIELDS") else Need.ACTION,
-    ),
-    Command(
         "kv.query",
         kv_query,
         3,
@@ -285,17 +224,6 @@ COMMANDS = [
         READ,
         group="kv",
         need=reads_named_bucket,
-    ),
-    Command(
-        "kv.feed",
-        kv_feed,
-        3,
-        3,
-        "Turn a bucket's change feed on or off",
-        ADMIN,
-        group="kv",
-        keeps_place=True,
-        need=Need.ACTION,
     ),
     Command(
         "kv.changes",

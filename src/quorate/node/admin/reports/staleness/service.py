@@ -6,7 +6,10 @@ Round trips to peers do not show how long the coordinator's local write takes, s
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+from msgspec import UNSET, convert
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -22,7 +25,7 @@ from quorate.base.limits import (
     STALENESS_WAITING_MAX,
 )
 from quorate.dynamo.ring.view import BucketView
-from quorate.interface.store import Admin
+from quorate.interface.reports.documents import Freshness, Measurements, StalenessDocument
 from quorate.net.waits import pause, run
 from quorate.node.admin.reports.region_lag import region_lags
 from quorate.node.admin.reports.staleness.figures import configurations, links_of, resolution
@@ -44,16 +47,15 @@ class _ComputedFigures(NamedTuple):
 
 
 class Staleness(Component):
-    """Answers requests for staleness estimates, and caches the results. Implements
-    `interface.store.ClusterAdmin.staleness`."""
+    """Answers requests for staleness estimates, and caches the results."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._figures_by_kind: dict[_BucketKind, _ComputedFigures] = {}
-        self._queued_requests: list[tuple[bytes, Reply]] = []
+        self._queued_requests: list[tuple[bytes, Reply[StalenessDocument]]] = []
         self._is_computing = False
 
-    def ask(self, bucket: bytes, reply: Reply) -> None:
+    def ask(self, bucket: bytes, reply: Reply[StalenessDocument]) -> None:
         """Reply with the staleness estimate for `bucket`. An empty name selects the default bucket settings."""
         try:
             if bucket:
@@ -76,7 +78,7 @@ class Staleness(Component):
             reply(await self._estimate_staleness(bucket))
         self._is_computing = False
 
-    async def _estimate_staleness(self, bucket: bytes) -> Admin | Failure:
+    async def _estimate_staleness(self, bucket: bytes) -> StalenessDocument | Failure:
         view = self._view.bucket(bucket)
         kind = (view.properties.n, view.synced)
         now_ms = self._ports.clock.monotonic_ms()
@@ -87,39 +89,36 @@ class Staleness(Component):
             reason = await self._run_trials(view, kind)
             if reason:
                 measured = self._peers.latencies.measured(now_ms, ())
-                return Admin({**self._document_header(bucket, view, measured), "ready": False, "reason": reason})
+                return self._document_header(bucket, view, measured, reason)
             now_ms = self._ports.clock.monotonic_ms()
         found = self._figures_by_kind[kind]
         trials = found.trials
-        document = {
-            **self._document_header(bucket, view, found.measured),
-            "ready": True,
-            "reason": "",
-            "replicas": trials.replicas,
-            "computed_s_ago": round((now_ms - found.at_ms) / 1000, 1),
-            "trials": trials.done,
-            "resolution": resolution(trials, found.measured.write_count),
-            "times_ms": list(REPORTED_DELAYS_MS),
-            "configurations": configurations(trials, view.r, view.w),
-        }
-        return Admin(document)
+        return replace(
+            self._document_header(bucket, view, found.measured, ""),
+            replicas=trials.replicas,
+            computed_s_ago=round((now_ms - found.at_ms) / 1000, 1),
+            trials=trials.done,
+            resolution=resolution(trials, found.measured.write_count),
+            times_ms=list(REPORTED_DELAYS_MS),
+            configurations=convert(configurations(trials, view.r, view.w), list[Freshness]),
+        )
 
-    def _document_header(self, bucket: bytes, view: BucketView, measured: LatencySummary) -> dict[str, Any]:
-        regions = region_lags(self._node)
-        return {
-            "bucket": bucket.decode(errors="backslashreplace") if bucket else None,
-            "seen_by": self._peers.names([self._ports.number])[0],
-            "n": view.properties.n,
-            "r": view.r,
-            "w": view.w,
-            "measured": {
-                "writes": measured.write_count,
-                "reads": measured.read_count,
-                "needed": STALENESS_SAMPLES_MIN,
-                "window_s": round(measured.window_ms / 1000, 1),
-            },
-            **({"region": self._view.region, "regions": regions} if regions else {}),
-        }
+    def _document_header(
+        self, bucket: bytes, view: BucketView, measured: LatencySummary, reason: str
+    ) -> StalenessDocument:
+        regions, window_s = region_lags(self._node), round(measured.window_ms / 1000, 1)
+        return StalenessDocument(
+            bucket=bucket.decode(errors="backslashreplace") if bucket else None,
+            seen_by=self._peers.names([self._ports.number])[0],
+            n=view.properties.n,
+            r=view.r,
+            w=view.w,
+            measured=Measurements(measured.write_count, measured.read_count, STALENESS_SAMPLES_MIN, window_s),
+            ready=not reason,
+            reason=reason,
+            region=(self._view.region or "") if regions else UNSET,
+            regions=regions or UNSET,
+        )
 
     async def _run_trials(self, view: BucketView, kind: _BucketKind) -> str:
         """Run the trials for buckets of this `kind`, and cache the result. Returns an empty string on success, and

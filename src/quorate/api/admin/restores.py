@@ -1,0 +1,117 @@
+"""Handlers that store a backup's records or a load's rows, and restore single keys (`data.types.restored_keys`)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from quorate.api.admin.caller import Caller, serves
+from quorate.api.arguments import content_type, parse_cursor
+from quorate.base.errors import CallerError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import check_key, split_name, stored_bucket
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.steps import Wait
+from quorate.data.fan_out import for_each
+from quorate.data.typed.typed_values import is_typed
+from quorate.data.types.restored_keys import delete_key, restore_key
+from quorate.interface.backups.loaded_rows import (
+    CHECKED_ROWS_DECODER,
+    LOADED_ROWS_DECODER,
+    CheckedRow,
+    RowEncoder,
+    decode_rows,
+)
+from quorate.interface.calls.restores import (
+    CheckedRows,
+    CheckRows,
+    CopyKeys,
+    DeleteKeys,
+    ListTimes,
+    LoadRows,
+    MergeRecords,
+    ReadTimes,
+    RestoredKeys,
+    RestoreRecords,
+    StageRecords,
+)
+from quorate.interface.store import KeysRequest
+
+
+@serves(RestoreRecords, MergeRecords, StageRecords)
+async def _restore_records(
+    call: RestoreRecords | MergeRecords | StageRecords, caller: Caller
+) -> RestoredKeys | Failure:
+    staged = call.id if isinstance(call, StageRecords) else 0
+    source = call.source if isinstance(call, MergeRecords) else None
+    named = [(*split_name(name), body) for name, body in call.records]
+    records = [(stored_bucket(bucket, staged), key, body) for bucket, key, body in named]
+    caller.store.notifications.doubt()
+    return await Wait[RestoredKeys | Failure](partial(caller.store.admin.restore, records, source=source))
+
+
+@serves(LoadRows)
+async def _load_rows(call: LoadRows, caller: Caller) -> RestoredKeys | Failure:
+    store, database = caller.store, caller.session.database
+    members = store.ring().members
+    if not all(store.reachable(one.number) and one.region == members[0].region for one in members):
+        raise CallerError("a bulk load needs a single region, with all members up; use KV.PUT")
+    rows = decode_rows(LOADED_ROWS_DECODER, call.rows)
+    types = {one: content_type(one) for one in dict.fromkeys([row[2] for row in rows])}
+    if any(map(is_typed, types.values())):
+        raise CallerError("a bulk load cannot store collections; use KV.PUT")
+    ttl_ms = 1000 * store.bucket_properties(call.bucket).ttl
+    encoder = RowEncoder(call.load, call.request, ttl_ms, database.clock.wall_ms())
+    bucket, records = stored_bucket(call.bucket, call.id), []
+    for key, value, kind, expires_ms in rows:
+        check_key(key)
+        database.check_value(value)
+        records.append((bucket, key, encoder.record(value, types[kind], expires_ms)))
+    result: RestoredKeys | Failure = await Wait(partial(store.admin.restore, records))
+    # Some replicas may have stored the records, so a retry needs a new request number.
+    return replace(result, kind="unknown") if isinstance(result, Failure) and result.kind == "unavailable" else result
+
+
+@serves(CheckRows)
+async def _check_rows(call: CheckRows, caller: Caller) -> CheckedRows:
+    bucket, rows = stored_bucket(call.bucket, call.id), decode_rows(CHECKED_ROWS_DECODER, call.rows)
+    for key, _ in rows:
+        check_key(key)
+
+    async def is_stored(row: CheckedRow) -> bool:
+        found = await caller.session.get((bucket, row[0]))
+        return any(xxh3_64_intdigest(sibling.value) == row[1] for sibling in found.siblings)
+
+    stored = await for_each(caller.session, rows, is_stored)
+    return CheckedRows([place for place, is_there in enumerate(stored) if not is_there])
+
+
+@serves(ListTimes)
+async def _list_times(call: ListTimes, caller: Caller) -> tuple[bytes, list[tuple[bytes, int, int]]]:
+    request = KeysRequest(call.bucket, b"", LIST_PAGE_KEYS_MAX, parse_cursor(call.cursor), values=True)
+    page = await caller.session.keys(request)
+    found = zip(page.keys, page.results, strict=True)
+    return page.cursor.encode(), [(key, one.context.time, one.own_expiry_ms) for key, one in found]
+
+
+@serves(ReadTimes)
+async def _read_times(call: ReadTimes, caller: Caller) -> list[tuple[int, int]]:
+    async def read_time(key: bytes) -> tuple[int, int]:
+        found = await caller.session.get_before_write((call.bucket, key))
+        return int(found.found), found.context.time
+
+    return await for_each(caller.session, call.keys, read_time)
+
+
+@serves(CopyKeys, DeleteKeys)
+async def _restore_keys(call: CopyKeys | DeleteKeys, caller: Caller) -> list[bytes]:
+    async def restore(timed_key: tuple[bytes, int | None]) -> bytes:
+        key, time = timed_key
+        if isinstance(call, DeleteKeys):
+            return (await delete_key(caller.session, (call.bucket, key), time)).encode()
+        staged = stored_bucket(call.bucket, call.id), key
+        return (await restore_key(caller.session, staged, (call.bucket, key), time)).encode()
+
+    return await for_each(caller.session, call.keys_and_times, restore)
