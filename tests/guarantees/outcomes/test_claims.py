@@ -85,6 +85,24 @@ def test_only_one_of_the_repeated_dels_of_a_key_finds_it(conflicts):
     assert sorted(client.reply() for client in clients) == [0, 0, 0, 1]
 
 
+def replies_of_three_coordinators(command):
+    """Each replica suspects those before it, so each coordinates its own client's `command`."""
+    cluster = SmallCluster()
+    replicas = cluster.preference_list(b"k")[0]
+    clients = [session_of(cluster, node) for node in replicas]
+    for place, node in enumerate(replicas):
+        for other in replicas[:place]:
+            cluster.nodes[node].peers.detector.suspect(other, cluster.nodes[node].ports.clock.monotonic_ms(), "test")
+    for client in clients:
+        client.send(command)
+    return [client.reply() for client in clients]
+
+
+def test_a_race_fails_no_command_that_has_no_result():
+    assert any(str(reply).startswith("UNKNOWN") for reply in replies_of_three_coordinators("HSET b:k f v"))
+    assert replies_of_three_coordinators("HMSET b:k f v") == [b"OK"] * 3
+
+
 def test_only_a_key_with_two_coordinators_takes_a_lease_and_only_for_a_moment():
     cluster = SmallCluster()
     first, second, _ = cluster.preference_list(b"k")[0]

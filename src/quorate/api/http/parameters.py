@@ -197,7 +197,7 @@ CONTEXT = Parameter(
 )  # fmt: skip
 OPERATION = Parameter(
     "Quorate-Operation", "header",
-    "A unique id for this write. A retry with the same id and a `Quorate-Retry-Age` never takes effect twice.",
+    "A unique id for this write. A retry with the same id counts once. Give a put's retry a `Quorate-Retry-Age`.",
     partial(hash_operation_id, name="Quorate-Operation"),
     {"type": "string", "minLength": 1, "maxLength": OPERATION_ID_BYTES_MAX},
 )  # fmt: skip
