@@ -38,15 +38,16 @@ def cost_of():
         ("SET", "", 1.8),  # Syncs of varying length split the clients into smaller batches.
         ("SET", "durability=os", 1.3),
         ("GET", "", 0.7),
-        ("none GET", "", 2.1),
-        ("Celery job", "", 14.0),  # The leader asks a follower before it answers a read.
+        ("none GET", "", 0.1),
+        ("Celery job", "", 7.5),  # The leader asks a follower before it answers a read.
         ("Celery job", "read_lease=true", 6.0),
     ],
 )
 def test_more_workers_add_few_messages(cost_of, name, setting, messages_max, workers):
     small, large = cost_of(name, 1, setting), cost_of(name, workers, setting)
     assert small.messages <= messages_max
-    assert large.messages <= 1.5 * small.messages
+    # Requests that share a round cost a small fraction of a message, which grows with the number of leaders.
+    assert large.messages <= max(1.5 * small.messages, 0.5)
 
 
 @pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])

@@ -47,8 +47,8 @@ def test_a_conflicts_none_put_and_get_each_take_one_round_trip() -> None:
     assert [type(message).__name__ for _, _, message in cluster.sent] == ["Accept", "Accepted"]
     cluster.apply_tails()
     cluster.sent.clear()
-    assert read_values(cluster, first) == [b"2"]
-    assert [type(message).__name__ for _, _, message in cluster.sent] == ["Read", "ReadReply"]
+    assert read_values(cluster, first) == read_values(cluster, first % 3 + 1) == [b"2"]
+    assert [type(message).__name__ for _, _, message in cluster.sent] == ["Accept", "Accepted", "Read", "ReadReply"]
 
 
 def test_a_conflicts_none_read_asks_a_majority_even_if_it_requests_r_1() -> None:

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
+from math import inf
 from typing import Final
 
-from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR
+from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Failure
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
@@ -21,10 +23,11 @@ from quorate.node.consistent.groups.handover import EntryCopier, copy_targets
 from quorate.node.consistent.groups.key_writes import latest_record
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.publications import GroupPublisher
-from quorate.node.consistent.groups.rounds import Reply, Round, answer_request
+from quorate.node.consistent.groups.rounds import Read, Reply, Round, answer_request
 from quorate.node.consistent.lock_table import LockTable
 from quorate.replica.registers.messages import Drained
 from quorate.replica.registers.tail import EntryFate, Tail, ballot_for_entry
+from quorate.values.registers.read_leases import LEASE_MS
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.transactions.intents import Blocked
 
@@ -75,8 +78,15 @@ class Group:
         self._drain_waiters: set[int] = set()
         self.term_ms = self.heard_ms = node.ports.clock.monotonic_ms()
         """`term_ms` is when the term last changed, and `heard_ms` is when its leader last sent entries."""
-        self.read_ms = float("-inf")
-        """When a get that may use a lease last arrived."""
+        self._recent_gets = 0
+        self._recent_gets_end_ms = -inf
+
+    def count_get(self, now_ms: float) -> int:
+        """Count a get that a leader could serve, and return how many the current period of `LEASE_MS` has had."""
+        if now_ms >= self._recent_gets_end_ms:
+            self._recent_gets, self._recent_gets_end_ms = 0, now_ms + LEASE_MS
+        self._recent_gets += 1
+        return self._recent_gets
 
     # --- terms ---
 
@@ -89,10 +99,7 @@ class Group:
         leader = Leader(node, self.tail, term, self._on_progress)
         if not leader.is_connected():
             return False
-        is_moving = node.view.ring.transition is not None or bool(node.view.metadata.switching)
-        self._copier = EntryCopier(node, leader, self._on_progress) if is_moving else None
-        # While keys move, a write must reach the new replicas before its reply, so there are no early replies.
-        leader.answers_early &= not is_moving
+        self._copier = EntryCopier(node, leader, self._on_progress) if leader.hands_over_keys else None
         self.leader, self.term_ms = leader, node.ports.clock.monotonic_ms()
         node.ports.count("group_takeovers")
         if term.round > 1:  # Do not log the first term, which every new ring version begins routinely.
@@ -137,6 +144,10 @@ class Group:
                 self._orphaned_replies.append((ballot, reply))
             else:
                 self._requeue_request(reply)
+        for read in leader.take_reads(inf):
+            get = read.get
+            again = partial(self._node.queues.do, get.key, get.request, get.r, get.limit, get.reply)
+            self._node.ports.scheduler.call_soon(again)
         self.unpark()
 
     def abandon(self) -> None:
@@ -190,12 +201,16 @@ class Group:
             replies = self._take_published_replies(leader, replies)
         if self.parked and leader.has_room:
             self.unpark(lambda job: not job.awaits_former_group)
-        if replies:
+        reads = [read for one in ended for read in one.reads]
+        if replies or reads:
             now_ms = node.ports.clock.monotonic_ms()
-            node.load.in_flight -= len(replies)
+            node.load.in_flight -= len(replies) + len(reads)
             if ended:
                 node.load.on_answered(now_ms - ended[0].began_ms, now_ms)
-            self._answer_all(replies)
+            try:
+                self._answer_reads(reads, now_ms)
+            finally:
+                self._answer_all(replies)
 
     def _answerable_replies(self, ended: Round) -> list[Reply]:
         if self._copier is None:
@@ -266,6 +281,17 @@ class Group:
         began = view.ring.transition.began if view.ring.transition is not None else view.version
         return view.bucket_of(key).converting and ballot.ring_version >= began
 
+    def _answer_reads(self, reads: list[Read], now_ms: float) -> None:
+        """Answer every read, even if a callback raises."""
+        failure: Exception | None = None
+        for read in reads:
+            try:
+                read.answer(self._node.load, now_ms)
+            except Exception as error:
+                failure = error
+        if failure is not None:
+            raise failure
+
     def _answer_all(self, replies: list[Reply]) -> None:
         """Answer every request, even if a callback raises."""
         failure: Exception | None = None
@@ -300,13 +326,15 @@ class Group:
             is_late = reply.request.limit.ends_ms < now_ms and not reply.request.answered
             if is_late and not reply.request.may_await_outcome():
                 fail(node, [reply.request], "unknown" if reply.written else "unavailable", _NO_ANSWER)
+        for read in () if leader is None else leader.take_reads(now_ms):
+            read.get.reply(node.load.count_failed_get(Failure("unavailable", _NO_ANSWER)))
         missing = [voter for voter in self.tail.voters if not node.peers.usable(voter)]
         for job in self.parked:
             late = [one for one in job.requests if one.limit.ends_ms < now_ms]
             fail(node, late, "unavailable", no_majority_text(node, missing) if missing else _NO_ANSWER)
         self._orphaned_replies = [one for one in self._orphaned_replies if not one[1].request.answered]
         self.on_stable()
-        is_waiting = bool(held or self._orphaned_replies or self.parked)
+        is_waiting = bool(held or self._orphaned_replies or self.parked) or (leader is not None and leader.holds_reads)
         # Also rerun the first waiting job, so that it asks its keys' former group again to hand them over.
         first = self.parked[0] if self.parked else None
         self.unpark(lambda job: job is first or all(one.answered for one in job.requests))

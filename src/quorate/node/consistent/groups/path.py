@@ -5,7 +5,7 @@ voter that is waiting for its answer takes over. The client's node may then safe
 (`values.registers.completions`).
 
 A get needs no leader if a majority stores the same record, and none of them has a later one in its tail.
-At a leader with a lease, it needs no majority (`leased_gets`).
+At the leader, gets share their rounds (`leased_gets`).
 
 A get with r=n makes the leader read the key from a majority, even if it has its own record. A restore sends such a get
 when its record has not reached every voter. The leader appends a restored record to the tail when it first reads it, so
@@ -33,7 +33,7 @@ from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
 from quorate.node.consistent.groups.executor import Job, no_majority_text
 from quorate.node.consistent.groups.get import RegisterGet
-from quorate.node.consistent.groups.leased_gets import LeasedGets
+from quorate.node.consistent.groups.leased_gets import LeaderGets
 from quorate.node.consistent.groups.repeat_policies import GetRepeatPolicy, LeaderChallenge, WriteRepeatPolicy
 from quorate.node.consistent.groups.resends import ResentWrite
 from quorate.node.consistent.groups.service import Groups
@@ -66,7 +66,7 @@ class GroupPath(Path):
         self.lock_table: Final = LockTable(self.node)
         self.deliveries: Final = ForwardedWrites(self.ports.number)
         self.groups: Final = Groups(self.node, self.live_buckets, self.lock_table)
-        self._leased_gets: Final = LeasedGets(self.node, self.groups)
+        self._leader_gets: Final = LeaderGets(self.node, self.groups)
 
     def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Propose the key's waiting requests together, except those that must wait for a transaction's lock."""
@@ -108,11 +108,10 @@ class GroupPath(Path):
         return RegisterGet(self.node, self._ask_leader, bucket, placement, key, r, timeout_ms)
 
     def _coordinate_get(self, get: Get) -> None:
-        may_use_lease = get.bucket.properties.read_lease is True and not get.request.r
-        if may_use_lease and self._leased_gets.serve(get):
+        if not get.request.r and self._leader_gets.serve(get):
             return
         if (
-            (may_use_lease and self._leased_gets.should_lead(get))
+            (not get.request.r and self._leader_gets.should_lead(get))
             or get.is_routed
             or get.placement.sides
             or self.node.storage.tails.has_key(get.key)

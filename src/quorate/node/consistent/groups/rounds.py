@@ -14,6 +14,8 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.base.limits import MIB
+from quorate.dynamo.load import Load
+from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.request_outcomes import outcome_of
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
@@ -43,6 +45,24 @@ class Reply:
         """The node that forwarded the request, if that node can safely resend it, and so may get an early reply."""
         self.publishing_entry = 0
         """The number of the entry that has the request's publication, or 0."""
+
+
+class Read:
+    """A get with its result, which the leader has taken from a decided record (`leased_gets`)."""
+
+    def __init__(self, get: Get, result: GetResult, began_ms: float) -> None:
+        self.get = get
+        self._result = result
+        self._began_ms = began_ms
+
+    def answer(self, load: Load, now_ms: float) -> None:
+        measures = load.measures
+        outcome = outcome_of(self._result)
+        measures.gets[outcome] += 1
+        if self.get.request.is_internal:
+            measures.internal_gets[outcome] += 1
+        measures.get_latency.record(now_ms - self._began_ms)
+        self.get.reply(self._result)
 
 
 def repeating_sender(one: WaitingRequest) -> Forwarder | None:
@@ -126,6 +146,7 @@ class Round:
         self.serial = serial
         self.last = last
         self.replies = replies
+        self.reads: list[Read] = []
         self.began_ms = began_ms
         self.lease = lease
         self._early_senders: dict[Progress, list[Forwarder]] | None = None

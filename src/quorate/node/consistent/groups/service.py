@@ -74,7 +74,7 @@ class Groups:
         self._task = node.ports.tasks.add("group-leaders", self._check_groups)
         self._store.on_awaited.append(self._on_awaited)
         self._store.on_gap.append(self.loads.forget)
-        self._store.on_forgot.append(self._schedule_group_check)
+        self._store.on_forgot.append(self.schedule_group_check)
         self._store.on_applied.append(self._send_to_regions)
         handlers: dict[type, Callable[[int, Any, Group, float], None]] = {
             Prepare: self._on_prepare,
@@ -86,7 +86,7 @@ class Groups:
         }
         node.peers.dispatch.register({kind: partial(self._receive, one) for kind, one in handlers.items()})
         node.peers.dispatch.register({Drained: self._on_drained_message})
-        self._schedule_group_check()
+        self.schedule_group_check()
 
     # --- finding groups and leaders ---
 
@@ -282,7 +282,7 @@ class Groups:
             return self._refuse_job(
                 job, no_majority_text(node, [one for one in voters if not node.peers.connected(one)])
             )
-        self._schedule_group_check()
+        self.schedule_group_check()
         while job.requests:
             leader = group.leader
             job.awaits_former_group = bool(placement.sides) and not self._has_former_group_drained(placement)
@@ -389,7 +389,7 @@ class Groups:
         for group in list(self.groups.values()):
             group.step_down()
             group.heard_ms -= LEADER_SILENCE_MS
-        self._schedule_group_check()
+        self.schedule_group_check()
 
     def on_disconnected(self, member: int) -> None:
         for group in list(self.groups.values()):
@@ -402,7 +402,7 @@ class Groups:
 
     def _on_awaited(self, tail: Tail) -> None:
         self._node.ports.scheduler.call_soon(partial(self._hurry_group, tail.voters, True))
-        self._schedule_group_check()
+        self.schedule_group_check()
 
     def _hurry_group(self, voters: tuple[int, ...], is_urgent: bool = False) -> None:
         """Ask the group's leader, or a voter that can take the lead, to make the log entries stable and hand over any
@@ -426,7 +426,7 @@ class Groups:
             elif self.takes_part():
                 self.group_of(voters).hurry(own)
 
-    def _schedule_group_check(self) -> None:
+    def schedule_group_check(self) -> None:
         if self._view.has_registers or self._store.busy:
             self._task.wake(CHECK_INTERVAL_MS)
 
@@ -443,7 +443,7 @@ class Groups:
         for tail in unfinished if self.takes_part() else ():
             self._ensure_group_has_leader(self.group_of(tail.voters), now_ms)
         if has_work or unfinished or self._store.readers:
-            self._schedule_group_check()
+            self.schedule_group_check()
 
     def _ensure_group_has_leader(self, group: Group, now_ms: float) -> None:
         tail, own = group.tail, self._node.ports.number
@@ -536,7 +536,7 @@ class Groups:
             if group.tail.outbox.entries:
                 group.publisher.on_accept(message)
             self._follower.answer(member, message, group.tail)
-            self._schedule_group_check()
+            self.schedule_group_check()
         else:
             self._follower.pass_on(member, message, False)
 

@@ -137,12 +137,13 @@ def test_an_expiry_is_decided_before_a_leaseholder_shows_it():
     assert any(message.entries for _, _, message in cluster.sent if type(message) is Accept)
 
 
-def test_an_idle_group_and_rare_gets_renew_no_lease():
+def test_an_idle_group_renews_no_lease_and_a_rare_get_takes_one_round():
     cluster = LeaseCluster()
     for _ in range(3):
         cluster.world.run(5 * LEASE_MS)
         assert cluster.run(cluster.leader, ("GET", "b:x")) == b"old"
-    assert not cluster.count_sent(GroupMessage)
+    cluster.world.run(5 * LEASE_MS)
+    assert cluster.count_sent(GroupMessage) == 3 * 2
 
 
 def test_gets_alone_take_a_lease_after_a_ring_change():
