@@ -5,23 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.limits import CLOCK_JUMP_MS_MIN, CLOCK_TOLERANCE_MS
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine, Rng, Scheduler, Transport
 from quorate.base.tasks import Tasks
 
-JUMP_MS_MIN: Final = 1_000
-"""Smaller corrections apply immediately."""
-
 
 class SteadyClock:
-    """The `Clock` that a node and its front ends use. It hides a jump of the system's wall clock until other hosts
-    confirm it (`node.common.parts.clocks`). Until then, the time continues from the monotonic clock.
+    """The `Clock` that a node and its front ends use. It shows the system's wall clock while that is near the hosts'
+    median (`node.common.parts.clocks`). Otherwise, as after a jump, the time continues from the monotonic clock.
 
     Any request can destroy data with a wrong time. Two hours ahead, a read deletes a live key, and INCR restarts a
     counter. Two hours behind, EXPIRE deletes its key. A periodic check comes too late, so every reading is checked.
 
-    The jump may also be right, as when a laptop wakes, and a TTL that counts from the old time would then end early. So
-    new requests wait while the time is *in doubt*: from the jump until the other hosts have answered.
+    A jump may also be right, as when a laptop wakes, and a TTL that counts from the old time would then end early. So
+    new requests wait while the time is *in doubt*: until the other hosts have answered.
     """
 
     def __init__(self, system: Clock) -> None:
@@ -29,28 +27,44 @@ class SteadyClock:
         """The machine's own clock, to compare with other hosts, or to detect that the machine was suspended."""
         self.monotonic_ms: Callable[[], float] = system.monotonic_ms
         self._system_wall_ms: Callable[[], int] = system.wall_ms
-        self._is_confirmed = False
+        self._hides_jumps = False
         """False until another host has had the same time. Before that, a jump is as likely to be a correction."""
+        self.offset_ms = 0.0
+        """This clock minus the monotonic one, as of the last call of `lead_ms`."""
         self._checked_wall_ms = 0
-        self._checked_monotonic_ms = 0.0
-        self._hidden_ms = 0
+        self._lead_ms = 0
         self._is_in_doubt = False
         self._waiters: list[Callable[[], None]] = []
-        self.on_jump: Callable[[], None] = lambda: None
+        self.on_jump: Callable[[int], None] = lambda jump_ms: None
 
     def wall_ms(self) -> int:
         wall_ms = self._system_wall_ms()
-        if not self._is_confirmed or (not self._hidden_ms and 0 <= wall_ms - self._checked_wall_ms < JUMP_MS_MIN):
+        if not self._hides_jumps or (not self._lead_ms and 0 <= wall_ms - self._checked_wall_ms < CLOCK_TOLERANCE_MS):
             return wall_ms
-        return wall_ms - self._measure_jump(wall_ms)
+        return wall_ms - self._measure_lead(wall_ms)
 
-    def jump_ms(self) -> int:
-        """How far the system's clock is ahead of this one."""
-        return self._measure_jump(self._system_wall_ms()) if self._is_confirmed else 0
+    def lead_ms(self) -> int:
+        """How far the system's clock is ahead of this one. Unlike `wall_ms`, this also notices that it has stopped."""
+        if not self._hides_jumps:
+            self.set_offset(self._system_wall_ms() - self.monotonic_ms())
+            return 0
+        return self._measure_lead(self._system_wall_ms())
+
+    def hide_jumps(self, hides: bool) -> None:
+        self._hides_jumps = hides
+
+    def set_offset(self, offset_ms: float) -> None:
+        """Set the time to the monotonic clock plus `offset_ms`."""
+        self.offset_ms = offset_ms
+        self._checked_wall_ms = self._system_wall_ms()
+        self._lead_ms = self._lead_at(self._checked_wall_ms, self.monotonic_ms())
 
     def is_in_doubt(self) -> bool:
         self.wall_ms()  # Notices a jump.
         return self._is_in_doubt
+
+    def begin_doubt(self) -> None:
+        self._is_in_doubt = True
 
     def after_doubt(self, resume: Callable[[], None]) -> None:
         self._waiters.append(resume)
@@ -62,25 +76,22 @@ class SteadyClock:
         for resume in waiters:
             resume()
 
-    def follow_system(self, is_confirmed: bool) -> None:
-        """Use the system's time from now on. If it `is_confirmed`, hide its next jump."""
-        self._is_confirmed = is_confirmed
-        self._checked_wall_ms = self._system_wall_ms()
-        self._checked_monotonic_ms = self.monotonic_ms()
-        self._hidden_ms = 0
+    def _lead_at(self, wall_ms: int, monotonic_ms: float) -> int:
+        lead_ms = wall_ms - int(monotonic_ms + self.offset_ms)
+        return lead_ms if abs(lead_ms) >= CLOCK_TOLERANCE_MS else 0
 
-    def _measure_jump(self, wall_ms: int) -> int:
+    def _measure_lead(self, wall_ms: int) -> int:
         monotonic_ms = self.monotonic_ms()
-        jump_ms = wall_ms - self._checked_wall_ms - int(monotonic_ms - self._checked_monotonic_ms)
-        is_new = not self._hidden_ms or abs(jump_ms - self._hidden_ms) >= JUMP_MS_MIN
-        self._hidden_ms = jump_ms if abs(jump_ms) >= JUMP_MS_MIN else 0
-        if not self._hidden_ms:
+        earlier_ms = self._lead_ms
+        lead_ms = self._lead_ms = self._lead_at(wall_ms, monotonic_ms)
+        if lead_ms:
+            # A stopped clock keeps falling behind, and only its first step counts as a jump.
+            if not earlier_ms or abs(lead_ms - earlier_ms) >= CLOCK_JUMP_MS_MIN:
+                self.on_jump(lead_ms - earlier_ms)
+        elif wall_ms - self._checked_wall_ms >= CLOCK_TOLERANCE_MS:
             self._checked_wall_ms = wall_ms
-            self._checked_monotonic_ms = monotonic_ms
-        elif is_new:
-            self._is_in_doubt = True
-            self.on_jump()
-        return self._hidden_ms
+            self.offset_ms = wall_ms - monotonic_ms
+        return lead_ms
 
 
 class Ports:

@@ -55,6 +55,7 @@ RING_REQUEST_INTERVAL_MS: Final = 100.0
 AWAITING_RING_ERROR: Final = (
     "this node's store is new or was restored, and it is waiting for the other nodes; use one of them"
 )
+AWAITING_TIME_ERROR: Final = "this node has just started, and is comparing its clock with the other hosts'; try again"
 WIPED_STORE_ERROR: Final = (
     "this node's store is empty, and no member with data has answered yet. Start another member, or restart this node"
     " with that member's cluster file (--cluster). If there is no other, the data is lost: start a new cluster with an"
@@ -148,7 +149,13 @@ class CurrentRing(LocalRing):
 
     @property
     def why_not_serving(self) -> str:
-        return self.view.wrong_clock or (WIPED_STORE_ERROR if self.chain.wiped else AWAITING_RING_ERROR)
+        if self.view.is_time_disputed:
+            return AWAITING_TIME_ERROR
+        return WIPED_STORE_ERROR if self.chain.wiped else AWAITING_RING_ERROR
+
+    def on_time_learned(self, correction_ms: int) -> None:
+        if self.left_consensus_mode_ms:
+            self.left_consensus_mode_ms += correction_ms
 
     @property
     def may_be_restored(self) -> bool:

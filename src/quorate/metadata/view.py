@@ -37,8 +37,8 @@ class NodeView(ClusterView):
         self.on_serving: Callable[[], None] = lambda: None
         """Called each time the node starts to serve."""
         self._is_ring_current = False
-        self.wrong_clock = ""
-        """Describes how this node's clock differs from those of the other hosts. Empty if it agrees with them."""
+        self.is_time_disputed = False
+        """True while this node has just started, and waits for a third host to show whose clock is right."""
         self.awaits_members = False
         """True while this node does not serve because its ring, which lists only one host, may come from an old backup.
         It waits to see whether other hosts connect (`current_ring`)."""
@@ -64,7 +64,7 @@ class NodeView(ClusterView):
         self.take_over(metadata)
 
     def start_serving(self) -> None:
-        """Record that the ring is known to be current, and serve requests unless the clock is wrong.
+        """Record that the ring is known to be current, and serve requests unless the time is disputed.
 
         Does nothing while the node still waits for other hosts to connect (`awaits_members`).
         """
@@ -76,12 +76,12 @@ class NodeView(ClusterView):
         self._is_ring_current = False
         self._update_serves()
 
-    def set_wrong_clock(self, reason: str) -> None:
-        self.wrong_clock = reason
+    def set_time_disputed(self, is_disputed: bool) -> None:
+        self.is_time_disputed = is_disputed
         self._update_serves()
 
     def _update_serves(self) -> None:
-        served, self.serves = self.serves, self._is_ring_current and not self.wrong_clock
+        served, self.serves = self.serves, self._is_ring_current and not self.is_time_disputed
         if self.serves and not served:
             self.serving_version = self.version
             self.on_serving()

@@ -174,8 +174,8 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     transaction_bytes_max: int = TRANSACTION_BYTES_MAX
     """Most bytes that one `MULTI` or script may find in those keys, or write as strings, from 1 to 128 MiB."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
-    """Difference between clocks that the node tolerates, in milliseconds. A node that is further from most hosts
-    stops serving."""
+    """Most milliseconds by which a write from another node may move this node's timestamps ahead of the cluster's
+    time."""
     request_timeout_ms: int = REQUEST_TIMEOUT_DEFAULT_MS
     """Time limit of a request that sets none and has no operation id, from 1000 to 30000 milliseconds. With a higher
     limit, requests outlast a stall, but wait longer for a replica that hangs."""

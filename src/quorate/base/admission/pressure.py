@@ -32,7 +32,7 @@ class Pressure(Protocol):
         """True for a few seconds after a long stall, until the node has its peers back."""
 
     def is_time_in_doubt(self) -> bool:
-        """True while no request may start, because the node's clock has jumped (`base.node_ports.SteadyClock`)."""
+        """True while no request may start, because the time is in doubt (`base.node_ports.SteadyClock`)."""
 
     def after_time_doubt(self, resume: Callable[[], None]) -> None:
         """Call `resume` once the current doubt about the time has ended."""

@@ -47,6 +47,10 @@ class HybridLogicalClock:
         self._latest_time = time
         return time
 
+    def restart(self) -> None:
+        """Forget the times so far, as a new process does, because they came from a wrong wall clock."""
+        self._latest_time = 0
+
     def ahead_ms(self, wall_ms: int) -> int:
         """How far in the future new writes are dated, because some wall clock is or was ahead."""
         return max(0, (self._latest_time >> LOGICAL_BITS) - wall_ms)

@@ -15,7 +15,7 @@ WALL_START_MS = 1_750_000_000_000
 class MachineClock:
     """The `Clock` port. It outlives the node's process, as a machine's clock does."""
 
-    __slots__ = ("_loop", "_monotonic_offset_ms", "_wall_rate", "rate", "wall_offset_ms")
+    __slots__ = ("_loop", "_monotonic_offset_ms", "_stopped_wall_ms", "_wall_rate", "rate", "wall_offset_ms")
 
     def __init__(self, loop: VirtualLoop, rate: float, wall_offset_ms: float, monotonic_offset_ms: float) -> None:
         """`rate` is the clock drift: the machine's milliseconds per true millisecond."""
@@ -25,8 +25,11 @@ class MachineClock:
         self._wall_rate = rate
         self.wall_offset_ms = wall_offset_ms
         self._monotonic_offset_ms = monotonic_offset_ms
+        self._stopped_wall_ms: int | None = None
 
     def wall_ms(self) -> int:
+        if self._stopped_wall_ms is not None:
+            return self._stopped_wall_ms
         return int(WALL_START_MS + self.wall_offset_ms + self._loop.now_us * self._wall_rate / 1000)
 
     def monotonic_ms(self) -> float:
@@ -40,6 +43,14 @@ class MachineClock:
     def suspend(self, for_ms: float) -> None:
         """Make the monotonic clock miss the next `for_ms`. The machine's process must be paused for that long."""
         self._monotonic_offset_ms -= for_ms * self.rate
+
+    def stop_wall(self) -> None:
+        """Stop the wall clock until `set_wall`. The monotonic clock is unaffected."""
+        self._stopped_wall_ms = self.wall_ms()
+
+    def set_wall(self, wall_ms: float) -> None:
+        self._stopped_wall_ms = None
+        self.jump(wall_ms - self.wall_ms())
 
     def jump(self, by_ms: float) -> None:
         """Move the wall clock forwards or backwards. The monotonic clock is unaffected."""

@@ -149,7 +149,7 @@ class RedisPorts:
         machine = self._cluster.machines[number]
         assert machine.node is not None and machine.process is not None
         if number not in self._servers:
-            server = RespServer(machine.node, machine.clock, machine.process)
+            server = RespServer(machine.node, machine.node.ports.clock, machine.process)
             server.configured_as_redis = self._as_redis
             server.database.random = self._cluster.streams.stream("commands", number, machine.incarnations).random
             self._servers[number] = server, []

@@ -117,7 +117,7 @@ class TablePorts:
             await self.pause(TIMEOUTS_MS[0])
             return None
         if number not in self._servers:
-            database = Database(machine.node, machine.clock, process, self._rng.random)
+            database = Database(machine.node, machine.node.ports.clock, process, self._rng.random)
             self._servers[number] = Server(machine.node, database, Catalog(machine.node), RetryDeduplicator())
             machine.front_ends.append(self._servers[number])
         self._request_count += 1

@@ -127,7 +127,9 @@ class UndoService(Component):
             if await self._prune_before(inf):
                 log.warning("the disk is short of space: pruned the kept keys, so no flush or deletion can be undone")
         elif (
-            self._first_expiry_ms < now_ms and self._peers.first_usable(tuple(sorted(view.names))) == self._ports.number
+            self._first_expiry_ms < now_ms
+            and self._peers.clocks.is_agreed
+            and self._peers.first_usable(tuple(sorted(view.names))) == self._ports.number
         ):
             await self._prune_before(now_ms)
         return CHECK_INTERVAL_MS

@@ -89,11 +89,11 @@ class Introductions(Component):
                 timeout_ms = min(2 * timeout_ms, TIMEOUT_MAX_MS)
             elif self._exchange_by_peer.get(member) == number:
                 del self._exchange_by_peer[member]
+                self._peers.clocks.on_introduced(member, reply.state.wall_ms, reply.state.confirmed_ms, asked_ms)
                 self._notify_state(member, reply.state)
                 self._on_introduced(member)
                 self._peers.detector.on_answer(member, clock.monotonic_ms() - asked_ms)
 
     def _notify_state(self, member: int, state: StoreState) -> None:
-        self._peers.clocks.on_time(member, state.wall_ms)
         for callback in self.on_state:
             callback(member, state)

@@ -36,11 +36,13 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The members for which the node holds hints."""
     ring_version: Count = 0
     wall_ms: Count = 0
-    """The node's wall clock."""
+    """The node's system clock."""
     is_emptied: bool = False
     """True if the node has lost its disk, and may lack writes even after its bootstrap
     (`node.consistent.transactions.emptied_check`).
     """
+    confirmed_ms: Count = 0
+    """The time that the node uses, if other hosts have confirmed it (`node.common.parts.clocks`). Since level 16."""
 
     def check(self, checks: Checks) -> None:
         checks.partitions(self.stamps)

@@ -202,13 +202,13 @@ class UsesAsk(PeerMessage, frozen=True, tag=166):
     replies = (UsesReply,)
 
 
-class ClockJumped(PeerMessage, frozen=True, tag=63):
-    """Reports the sender's wall clock after a jump, and asks for a `ClockReading`."""
+class ClockAsk(PeerMessage, frozen=True, tag=63):
+    """Reports the sender's system clock, and asks for a `ClockReading`."""
 
     wall_ms: Count
 
 
 class ClockReading(PeerMessage, frozen=True, tag=64):
-    """The sender's wall clock when it received a `ClockJumped`."""
+    """The sender's system clock when it received a `ClockAsk`."""
 
     wall_ms: Count

@@ -42,9 +42,7 @@ class NodePeers(Peers):
         failure detector had begun to suspect a replica."""
         self.losses = LostContacts(EXPIRED_KEPT_MS)
         """The recent periods in which this node had no contact with each member."""
-        # Record a loss of contact with every member, since any of them may have been cut off before this node started.
-        for member in view.other_numbers:
-            self.losses.on_lost(member, (0, ports.clock.wall_ms()), (), ports.clock.monotonic_ms())
+        self._assume_earlier_losses()
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix ms) this node last started, stalled, or gained or lost a peer. It may have missed writes then."""
         self._incarnations: dict[int, tuple[int, float]] = {}
@@ -52,6 +50,22 @@ class NodePeers(Peers):
         self.steady_since = 0
         """The hybrid logical clock (HLC) time of this node's first write to a collection since `contact_changed_ms`, or
         0 if there was none."""
+
+    def _assume_earlier_losses(self) -> None:
+        """Record a loss of contact with every member, since any of them may have been cut off before the start."""
+        clock = self._ports.clock
+        for member in self._view.other_numbers:
+            self.losses.on_lost(member, (0, clock.wall_ms()), (), clock.monotonic_ms())
+            if self.connected(member):
+                self.losses.on_returned(member, clock.monotonic_ms())
+
+    def on_time_learned(self, correction_ms: int) -> None:
+        self._assume_earlier_losses()
+        self._on_contact_changed()
+        if self.lost_contact_ms:
+            self.lost_contact_ms += correction_ms
+        if self._apart_since_ms:
+            self._apart_since_ms += correction_ms
 
     def apart_since_ms(self, members: tuple[int, ...], after_ms: int) -> int:
         """Return the Unix time since which other nodes may hold writes that this node has not seen, or 0 if they hold

@@ -191,7 +191,7 @@ class Feeds(Component):
 
     def _may_write(self, feed: Feed) -> bool:
         is_declared = self._index_entries.builds.get(feed.index.id) is feed
-        return is_declared and not self._view.wrong_clock and not self._node.read_only_mode.reason
+        return is_declared and self._peers.clocks.is_agreed and not self._node.read_only_mode.reason
 
     def _fire_due_timers(self, feed: Feed, time: ScanSlice) -> int:
         """Process one batch of the feed's due timers, which report expired keys and delete old entries. Returns the

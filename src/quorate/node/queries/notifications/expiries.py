@@ -89,6 +89,12 @@ class ExpiryTimers:
         self._scan_task = node.ports.tasks.add("expiry-scan", self._scan_stored_keys)
         self._fire_task = node.ports.tasks.add("expiry-events", self._fire_due)
         node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run_prefix else [])
+        node.peers.clocks.on_time_learned.append(self._restart)
+
+    def _restart(self, correction_ms: int) -> None:
+        if self._run_prefix:
+            self.switch(False)
+            self.switch(True)
 
     def switch(self, on: bool) -> None:
         """Start or stop keeping expiry timers."""

@@ -85,9 +85,9 @@ class ExpiredValues(Component):
         self._queue.on_earlier_timer = partial(self._task.wake, self._queue.step_ms)
 
     async def _run_due_timers(self) -> float | None:
-        if self._read_only_mode.reason or not self._view.serves:
+        if self._read_only_mode.reason or not self._view.serves or not self._peers.clocks.is_agreed:
             return self._queue.step_ms
-        horizon_ms = self._peers.clocks.slowest_wall_ms() - self._ports.options.expired_kept_ms
+        horizon_ms = self._ports.clock.wall_ms() - self._ports.options.expired_kept_ms
         rows: list[bytes] = []
         expired: list[_Expired] = []
         timers: dict[bytes, int] = {}

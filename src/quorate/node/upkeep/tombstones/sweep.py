@@ -170,7 +170,7 @@ class Sweep(Component):
                 self._storage.records.merge(copy.key, encode_record(last), True, bucket.synced, no_waiter, None)
             elif _is_collectable(bucket, record, horizon_of(bucket)):
                 dead.append((copy, record))
-            elif hides_expired_fields(got(record, 0, self._ports.clock.wall_ms())):
+            elif self._peers.clocks.is_agreed and hides_expired_fields(got(record, 0, self._ports.clock.wall_ms())):
                 hashes.append(copy.key)
         if dead:
             self._add_to_batches(dead, horizon_of)
