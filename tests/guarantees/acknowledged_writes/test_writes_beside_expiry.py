@@ -175,7 +175,8 @@ def test_reusing_a_replys_context_does_not_revive_expired_elements(change: str) 
         )  # One actor writes the string and the element.
         value = call_with_contexts(cluster, node, number, "KV.DEL @ CTX ?; KV.PUT @ 4 CTX !; GET @")
         assert value == b"4"
-        assert cluster.call(US, on_numbered_key(number, "wait 1000; GET @")) == (b"4" if change == "EXISTS @" else b"5")
+        siblings = cluster.call(US, on_numbered_key(number, "wait 1000; KV.GET @"))[1]
+        assert [one[0] for one in siblings] == ([b"4"] if change == "EXISTS @" else [b"50", b"5"])
 
 
 @pytest.mark.extended
