@@ -151,9 +151,8 @@ def test_a_quorum_change_that_a_dead_member_blocks_can_be_aborted() -> None:
     cluster = MembershipCluster(4)
     cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"one", {"n": "3", "r": "1", "w": "3"}, reply))
     cluster.until_steady()
+    cluster.nodes[1].admin.set_bucket(b"one", {"r": "2", "w": "2"}, lambda _: None)
     cluster.kill(2)
-    cluster.world.run(1_000)
-    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"one", {"r": "2", "w": "2"}, reply))
     cluster.world.run(60_000)
     assert cluster.stage(1) == Stage.READ_OLD
     (blocked,) = fetch_transfer_report(cluster, 1)["blocked"]
