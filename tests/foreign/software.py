@@ -33,9 +33,10 @@ class Software:
 
 
 SET_NX = SETNX_REFUSAL = "conditions need a conflicts=none bucket"
-SCRIPT = "scripts need a conflicts=none bucket"
+SCRIPT = "scripts that use several keys, or undeclared ones, need a conflicts=none bucket"
 WATCH_REFUSAL = "WATCH needs a conflicts=none bucket"
-WITHOUT_CONFLICTS = (SET_NX, SCRIPT, WATCH_REFUSAL)
+LISTS = "lists need a conflicts=none bucket"
+WITHOUT_CONFLICTS = (SET_NX, SCRIPT, LISTS, WATCH_REFUSAL)
 """Refusals that do not occur in `conflicts=none` buckets."""
 
 DJANGO_PACKAGES = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
@@ -71,7 +72,7 @@ TESTED_SOFTWARE = [
         "aiocache",
         "aiocache.py",
         "aiocache==0.12.3 redis==8.2.1",
-        {"test_add": SET_NX, "test_optimistic_lock": SCRIPT, "test_lock": SET_NX},
+        {"test_add": SET_NX, "test_lock": SET_NX},
     ),
     Software(
         "dogpile.cache",
@@ -118,7 +119,7 @@ TESTED_SOFTWARE = [
         "limits",
         "limits.py",
         "limits==5.8.0 Deprecated==1.3.1 packaging==26.4 redis==8.2.1 typing_extensions==4.16.0 wrapt==2.5.2",
-        {"test_fixed_window": SCRIPT, "test_moving_window": SCRIPT, "test_sliding_window": SCRIPT},
+        {"test_moving_window": LISTS, "test_sliding_window": SCRIPT},
     ),
     Software(
         "python-redis-lock",
@@ -130,7 +131,7 @@ TESTED_SOFTWARE = [
         "redis-py",
         "redis_py.py",
         "redis==8.2.1",
-        {"test_lock": SET_NX, "test_watch": WATCH_REFUSAL, "test_scripts": SCRIPT},
+        {"test_lock": SET_NX, "test_watch": WATCH_REFUSAL},
     ),
     Software(
         "connect-redis",
@@ -142,7 +143,6 @@ TESTED_SOFTWARE = [
         "rate-limiter-flexible",
         "rate_limiter.mjs",
         "rate-limiter-flexible@11.6.2 ioredis@5.11.1",
-        {"test_with_duration": SCRIPT},
     ),
     Software(
         "Socket.IO",

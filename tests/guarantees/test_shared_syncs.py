@@ -45,6 +45,11 @@ MIXES = [
     f"{SCRIPT} 1 $n",
     f"{SCRIPT} 2 $s $n; {SCRIPT} 2 $n $m; GET $m",
     f"{SCRIPT} 1 $n; PUBLISH news %",
+    "SET $s %; DEL $s",
+    f"{SCRIPT} 1 $n; GET $n",
+    "MULTI; INCR $n; EXPIRE $n 100; EXEC",
+    "MULTI; INCR $n%; EXPIRE $n% 100; EXEC; GET $n%",
+    "MULTI; INCR $n; PUBLISH news %; EXEC",
     "MULTI; INCR $n; SADD $set %; EXEC",
     "MULTI; INCR $n%; SADD $set% 1; EXEC; GET $n%",
     "MULTI; SET $s% 1; PUBLISH news %; EXEC",
@@ -92,13 +97,10 @@ def test_every_write_shares_its_syncs_under_consensus(as_redis: bool, node: int)
 
 
 UNSHARED_WITHOUT_CONSENSUS = {
-    *lines_of("GETSET $s w; MSET $s v; SETRANGE $s 1 w; GETEX $s EX 9; BITOP NOT $to $s"),
+    "BITOP NOT $to $s",
     *[form for form in WRITES if "STORE" in form],
-    "HSET $h f% 1; HGET $h f%",
-    "SADD $set %; SREM $set %",
-    "DEL $h; HSET $h f %; HINCRBY $h f 1",
 }
-"""The requests of these commands cannot be joined, so each waits for the one before it on its key."""
+"""These commands use several keys, so each waits for the one before it."""
 
 
 @pytest.mark.extended
@@ -114,6 +116,8 @@ def test_simple_writes_share_their_syncs_in_an_always_writable_bucket(conflicts:
     [
         ("none", False, "RPUSH $l %"),
         ("siblings", False, "HINCRBY $h f 1; EXPIRE $h 100"),
+        ("siblings", False, "GETSET $s %; SETRANGE $s 1 w; DEL $s"),
+        ("lww", True, "HSET $h f %; HGET $h f"),
         ("none", True, "SET $s% 1; PUBLISH news %"),
         ("siblings", False, "SET $s% 1; PUBLISH news %"),
     ],
@@ -184,8 +188,8 @@ JOINED_FORMS = lines_of(
 
 @pytest.mark.cheap_cases
 @pytest.mark.parametrize("seed", range(8))
-def test_joined_requests_reply_and_store_like_single_commands(seed: int) -> None:
-    cluster, rng = SlowSyncs("lww" if seed % 2 else "siblings"), Random(seed)
+def test_joined_commands_reply_and_store_like_single_commands(seed: int) -> None:
+    cluster, rng = SlowSyncs("lww" if seed % 2 else "siblings", as_redis=seed % 3 == 0), Random(seed)
     client = cluster.client(2)
     for number in range(12):
         forms = [*rng.sample(JOINED_FORMS, 3), "EXPIRE $k 100"]
@@ -255,9 +259,9 @@ def test_a_message_waits_for_the_syncs_of_earlier_writes(conflicts: str, as_redi
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize("as_redis", [False, True])
-def test_no_message_of_a_script_or_multi_overtakes_a_waiting_one(as_redis: bool) -> None:
-    cluster = SlowSyncs("none", as_redis=as_redis)
+@kinds_of_pipeline
+def test_no_message_of_a_script_or_multi_overtakes_a_waiting_one(conflicts: str, as_redis: bool) -> None:
+    cluster = SlowSyncs(conflicts, as_redis=as_redis)
     subscriber = cluster.client(3)
     subscriber.pipeline("SUBSCRIBE news")
     script = "EVAL redis.call('INCR',KEYS[1])redis.call('publish','news','b') 1 $m"

@@ -43,7 +43,9 @@ _NOTES: Final = (
      "it was incremented: then the command needs a majority of the key's replicas."),
     ("Pops, `GETDEL`, `RENAME`, `SMOVE`, `APPEND`",
      "They [may need a majority](../build/types.md#commands-that-read-and-then-write) of the key's replicas."),
-    ("`MULTI`, and commands on several keys", "They are [not atomic](../build/types.md#commands-on-several-keys)."),
+    ("`MULTI`, `EVAL`, `FCALL` and their variants",
+     "They are [atomic on one key](../build/types.md#batches-on-one-key). Scripts on several keys are refused."),
+    ("Commands on several keys", "They are [not atomic](../build/types.md#commands-on-several-keys)."),
 )  # fmt: skip
 
 

@@ -20,6 +20,7 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Session, stop_if_abandoned
+from quorate.data.workspaces.one_key import KeyWorkspace
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import VersionVector
 from quorate.storage.element_types import Elements, ElementValue
@@ -46,8 +47,10 @@ class NeedsPauses(Exception):
 
 
 def builder_of(session: Session) -> Builder | None:
-    """Return the node's builder of page trees. None inside a script, which cannot pause for a build."""
-    return None if session.in_script else session.store.transactions().builder()
+    """Return the node's builder of page trees. None inside a script, which cannot pause for a build, and in a batch on
+    an always-writable key, whose commit cannot adopt a tree."""
+    is_barred = session.in_script or isinstance(session.workspace, KeyWorkspace)
+    return None if is_barred else session.store.transactions().builder()
 
 
 def builder_for(session: Session, members: int, size_bytes: int = 0) -> Builder | None:

@@ -185,7 +185,9 @@ class Router(NodeContext):
 
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Serve a key's queued requests. Choose the path anew, as the bucket's `conflicts` may have changed since."""
-        if self.view.bucket_of(key).uses_consensus:
+        first = requests[0].request
+        # If its bucket has changed to `conflicts=none` meanwhile, the merging path refuses a batch.
+        if self.view.bucket_of(key).uses_consensus and not (type(first) is PutRequest and first.batch is not None):
             self.group_path.serve_queued(key, requests, done)
         else:
             self._merging_path.serve_queued(key, requests, done)

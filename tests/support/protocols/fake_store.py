@@ -77,8 +77,10 @@ from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.undo import KeptVersions
 from quorate.metadata.users import User, changed_users, without_user
+from quorate.values.batch_steps import state_of
 from quorate.values.crdt.writes import ElementWrite
-from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
+from quorate.values.elements.changes import IF_KEY_PRESENT, IF_PRESENT, IF_UNCHANGED, SWAP_EXPIRY, Change
+from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
 from quorate.values.plain.results import got
 from quorate.values.requests import PutRequest
@@ -516,6 +518,10 @@ class FakeStore:
         return PutResult(context_of(record), len(record.siblings), tuple(outcomes))
 
     def _put(self, request: PutRequest) -> PutResult | Failure:
+        if request.batch is not None:
+            found = self._get(GetRequest(request.bucket, request.key))
+            if request.batch.read != state_of(found):
+                return PutResult(found.context, 0, (), False, found)
         if request.condition:
             before = self._get(GetRequest(request.bucket, request.key))
             if request.condition == IF_UNCHANGED:
@@ -553,6 +559,12 @@ class FakeStore:
         if record is None:
             return ExpiryResult([])
         now_ms = self.clock.wall_ms()
+        if has_data_elements(record.elements):
+            found = got(record, 0, now_ms)
+            if found.collection is None or not request.strings_only:
+                change = Change(SWAP_EXPIRY, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
+                self._change_elements(PutRequest(*name, changes=(change,)))
+            return ExpiryResult(found.siblings, found.collection)
         self.data.records[name] = change_expiry(record, request.expiry_ms, now_ms, bucket_has_ttl=False)
         return ExpiryResult(live_siblings(record, now_ms))
 

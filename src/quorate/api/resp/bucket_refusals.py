@@ -19,21 +19,21 @@ from quorate.api.resp.rights import MANY_KEYS, one_per_bucket
 from quorate.api.resp.traits import ConsensusOf
 from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import TOKEN_BUCKET, split_name
 from quorate.data.failures import Failed
-from quorate.data.keys import STREAMS_NEED, Key, require_no_conflicts, require_writable
+from quorate.data.keys import SCRIPTS_NEED, STREAMS_NEED, Key, require_no_conflicts, require_writable
 from quorate.data.tables.internal_keys import check_plain_write, is_imported_value
 from quorate.data.transactions.quotas import require_room
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.data.types.lists import LISTS_ERROR_PREFIX
-from quorate.interface.store import KeyStore, Store
+from quorate.interface.store import Store
 from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY, ITEM_PREFIX
 from quorate.values.elements.elements import LIST, STREAM
 
 _ERROR_PREFIXES_BY_COMMAND_GROUP: Final = {
     "list": LISTS_ERROR_PREFIX,
     "stream": STREAMS_NEED,
-    "scripting": "scripts need",
 }
 """All commands of these groups need `conflicts=none`."""
 _WRITABLE_MAX: Final = 16
@@ -46,7 +46,7 @@ ERROR_PREFIXES_BY_MEDIA_TYPE: Final = {
 
 
 def check_queued(
-    store: KeyStore, command: Command, arguments: list[bytes], database: int, names: list[bytes], writable: set[bytes]
+    store: Store, command: Command, arguments: list[bytes], database: int, names: list[bytes], writable: set[bytes]
 ) -> list[Key]:
     """Raise `CallerError` if a command on the keys `names` is certain to fail in a MULTI. Returns the keys that it has
     checked. `writable` collects the `conflicts=none` buckets that accept writes, so that a MULTI asks each once."""
@@ -64,11 +64,7 @@ def check_queued(
         return []  # As in Redis, a command with bad arguments is queued, and fails when it runs.
     if len(keys) == 1 and keys[0][0] in writable and not store.quotas.full:
         return keys
-    consensus = consensus_of(command)
-    if isinstance(consensus, str):
-        require_no_conflicts(store, keys, consensus)
-    elif consensus is not None:
-        require_no_conflicts(store, *consensus(arguments, keys))
+    require_support(store, command, arguments, keys)
     if _certainly_writes(command, arguments):
         written = keys.copy()
         del written[command.sources]
@@ -79,6 +75,25 @@ def check_queued(
         if written and len(writable) < _WRITABLE_MAX and store.bucket_properties(written[0][0]).uses_consensus:
             writable.add(written[0][0])
     return keys
+
+
+def require_support(store: Store, command: Command, arguments: list[bytes], keys: list[Key]) -> None:
+    """Raise `CallerError` if the command needs `conflicts=none` for a key of an always-writable bucket."""
+    consensus = consensus_of(command)
+    if command.script is not None:
+        require_script_support(store, keys)
+    elif isinstance(consensus, str):
+        require_no_conflicts(store, keys, consensus)
+    elif consensus is not None:
+        require_no_conflicts(store, *consensus(arguments, keys))
+
+
+def require_script_support(store: Store, keys: list[Key]) -> None:
+    """In an always-writable bucket, a script can use one key (`one_key`)."""
+    if not keys or keys.count(keys[0]) < len(keys) or not store.serves:
+        require_no_conflicts(store, keys, SCRIPTS_NEED)
+    elif store.level() < LEVEL_0_17:
+        require_no_conflicts(store, keys, f"until `quorate level raise` has set level {LEVEL_0_17}, scripts need")
 
 
 def consensus_of(command: Command) -> str | ConsensusOf | None:

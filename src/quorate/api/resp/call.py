@@ -304,11 +304,17 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     call.command = arguments
     started_ms = call.database.clock.monotonic_ms()
     result = await outcome_of(call, started(command.run, call, arguments))
+    if isinstance(result, bytes):
+        count_lookups(call, command, arguments)
+    return _counted_reply(call, command, result, started_ms)
+
+
+def count_lookups(call: Call, command: Command, arguments: list[bytes]) -> None:
+    """Count each key of a read inside a transaction as a hit or a miss."""
     workspace = call.workspace
-    if command.reads_keys and workspace is not None and not workspace.at_leader and isinstance(result, bytes):
+    if command.reads_keys and workspace is not None and not workspace.at_leader:
         reads = [workspace.reads.get(call.key(name)) for name in command.keys(arguments)]
         workspace.lookups += [found is not None and found.found for found in reads]
-    return _counted_reply(call, command, result, started_ms)
 
 
 def execute_at_leader(call: Call, command: Command, arguments: list[bytes]) -> bytes:

@@ -62,7 +62,7 @@ class Command:
         (see `leader.routes`). None if the command must run alone.
         """
         self.joined: Command | None = None
-        """A variant whose request can be joined with its neighbours' on an always-writable key, or None."""
+        """A variant that can run in one batch with its neighbours on an always-writable key, or None."""
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max
@@ -100,6 +100,11 @@ class Command:
     def arity(self) -> int:
         """Redis's arity: the number of arguments, or the negated minimum if the number varies."""
         return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
+
+    @property
+    def runs_on_copies(self) -> bool:
+        """True if a batch on one always-writable key can include it (`one_key`). KV commands need all versions."""
+        return self.run is not None and self.first_key > 0 and not self.name.startswith("kv.")
 
     def wrong_arity_error(self, count: int) -> bytes:
         limit = f": it takes at most {self.arguments_max}" if count > self.arguments_max >= USUAL_ARGUMENTS_MAX else ""

@@ -187,7 +187,7 @@ async def _take_without_undo(call: Call, take: Callable[[Call], Operation[T | No
 async def _take_always_writable(call: Call, keys: Sequence[Key], take: PopFunction[R]) -> R | None:
     """Pop from an always-writable bucket, and requeue the elements if the client has given up by then."""
     began_ms = call.database.clock.monotonic_ms()
-    with _counted_in_flight(call):
+    with counted_in_flight(call):
         taken = await take(call)
         if taken is None or not call.settings.has_left():
             return taken
@@ -199,8 +199,8 @@ async def _take_always_writable(call: Call, keys: Sequence[Key], take: PopFuncti
 
 
 @contextmanager
-def _counted_in_flight(call: Call) -> Iterator[None]:
-    """Count a pop as in flight. A node waits for such pops before it stops."""
+def counted_in_flight(call: Call) -> Iterator[None]:
+    """Count a pop, or a batch that may pop, as in flight. A node waits for these before it stops."""
     server = call.server
     server.pops_in_flight += 1
     try:
@@ -295,7 +295,7 @@ async def run_getdel(call: Call, key: Key) -> bytes | None:
     await _wait_until_reply_is_next(call)
     if can_requeue(call, [key]):
         return await run_until_outcome_known(call, [key], unless_left)
-    with _counted_in_flight(call):
+    with counted_in_flight(call):
         return await take(call)
 
 

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Any, Final, TypedDict
+from typing import Any, TypedDict
 
 from quorate.api.resp.scripting.scripts import Script
 from quorate.data.events import Events, EventsOf
-from quorate.data.keys import Key
+from quorate.data.keys import CONDITIONS_NEED, Key
 from quorate.data.rights import Need
 
 Handler = Callable[[Any, list[bytes]], None]
@@ -27,8 +27,6 @@ NeedOf = Callable[[list[bytes]], Need | bytes | Buckets | list[Buckets]]
 ConsensusOf = Callable[[list[bytes], list[Key]], tuple[list[Key], str]]
 """Given a command's arguments and keys, returns the keys that need `conflicts=none`, and how the error begins."""
 ArgumentTest = Callable[[list[bytes]], bool]
-
-CONDITIONS_NEED: Final = "conditions need"
 
 
 class Pops(Enum):
@@ -91,9 +89,6 @@ class Traits(TypedDict, total=False):
     joins_batches: bool
     """True if on a busy node such a put is cheaper in a shared batch. That is the default for changes of members and
     counters. Writes of whole values cost more there."""
-    joins_requests: bool | Handler
-    """True if on an always-writable key it sends at most one request, before it first waits, and a pipeline gains by
-    joining such requests (`data.types.joins`). `order` implies it, except for removals. It may be a faster handler."""
     stays_with_client: bool
     """True if outside MULTI it runs on the client's node, which checks until the commit that the client is there."""
     fast_path: Callable[[Handler, bool], Handler]

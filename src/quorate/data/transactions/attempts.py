@@ -215,12 +215,16 @@ class Attempts:
             workspace.after_commit.clear()
         result = await self.commit_writes(writes, workspace.versions(), publication)
         if result.done:
-            if self._session.settings.only_reads and not workspace.lookups:  # A lone command, such as SINTER.
-                workspace.lookups = [found.found for found in workspace.reads.values()]
-            self._database.transaction_reads.update(workspace.lookups)
-            for author, what in workspace.after_commit:
-                author.on_committed(what)
+            self.publish_effects(workspace)
         return result
+
+    def publish_effects(self, workspace: Workspace) -> None:
+        """Count the reads of a run that has committed, and pass on its messages and keyspace events."""
+        if self._session.settings.only_reads and not workspace.lookups:  # A lone command, such as SINTER.
+            workspace.lookups = [found.found for found in workspace.reads.values()]
+        self._database.transaction_reads.update(workspace.lookups)
+        for author, what in workspace.after_commit:
+            author.on_committed(what)
 
     async def commit_writes(
         self, writes: list[PutRequest], reads: dict[Key, Context], publication: bytes = b""

@@ -18,7 +18,7 @@ from quorate.base.failure import INTERNAL_ERROR, Failure
 from quorate.data.database import TransactionTooLarge
 from quorate.data.failures import Abandoned
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_no_conflicts
+from quorate.data.keys import SCRIPTS_NEED, Key, is_same_version, refuse_during_conversion, require_no_conflicts
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
@@ -75,7 +75,7 @@ async def atomically(
     if len(keys) > session.database.transaction_keys_max and session.spans(keys):
         session.database.check_key_count(len(keys))
     outcome: T | Failure | WatchedKeyChanged = await steps.Wait(
-        lambda reply: _Batch([_Transaction(session, keys, body, reply)], watched or {}).start()
+        lambda reply: Batch([Transaction(session, keys, body, reply)], watched or {}).start()
     )
     if isinstance(outcome, Failure):
         raise Failed(outcome)
@@ -119,21 +119,23 @@ _RunResult = tuple[Workspace, list[Any], list[PutRequest]]
 """The result of one run: the workspace, the outcome of each body, and the writes to commit."""
 
 
-class _Transaction(NamedTuple):
+class Transaction(NamedTuple):
     session: Session
     keys: dict[Key, None]
     body: Callable[[Any], Operation[Any]]
     reply: Callable[[Any], None]
 
 
-def _have_all_given_up(transactions: list[_Transaction]) -> bool:
+def _have_all_given_up(transactions: list[Transaction]) -> bool:
     return all(one.session.gave_up() and not one.session.has_written for one in transactions)
 
 
-class _Batch:
+class Batch:
     """Transactions that commit together."""
 
-    def __init__(self, transactions: list[_Transaction], watched: Mapping[Key, Context], alone: bool = False) -> None:
+    workspace_class: type[Workspace] = Workspace
+
+    def __init__(self, transactions: list[Transaction], watched: Mapping[Key, Context], alone: bool = False) -> None:
         self._transactions = transactions
         self._watched = watched
         self._must_run_alone = alone or bool(watched)
@@ -385,7 +387,8 @@ class _Batch:
         # decide that it has expired, and this node's clock may be ahead.
         expiries = [(found.collection or found.siblings[-1]).expiry_ms for found in reads.values() if found.found]
         now_ms = min([database.clock.wall_ms(), *[expiry_ms - 1 for expiry_ms in expiries if expiry_ms]])
-        workspace = Workspace(self._session.store, reads, self._listings, now_ms, database.workspaces, fetched)
+        store = self._session.store
+        workspace = self.workspace_class(store, reads, self._listings, now_ms, database.workspaces, fetched)
         workspace.watched, workspace.load = self._watched, partial(self._try_load_key, reads)
         workspace.preparation = self._preparation
         return workspace
@@ -429,7 +432,7 @@ class _Batch:
 
     async def _supply_missing_inputs(self, workspace: Workspace) -> None:
         """Add the keys that the bodies lacked to the next run's reads, and fetch the listings that they asked for."""
-        require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need")
+        require_no_conflicts(self._session.store, workspace.missing_keys, SCRIPTS_NEED)
         if workspace.missing_keys:
             self._database.check_key_count(len(self._keys) + len(workspace.missing_keys))
         self._keys += workspace.missing_keys
@@ -450,8 +453,7 @@ class _Batch:
                     if self._session.has_written and not isinstance(outcome, Failure):
                         transaction.session.has_written = True
                     self._reply(transaction, outcome)
-            elif outcomes.kind in ("caller", "wrong type") and self._was_shared:
-                # The batch was refused, for example for its size. Each transaction may still succeed alone.
+            elif self._was_shared and self._may_succeed_alone(outcomes):
                 for transaction in self._transactions:
                     self._move_to_new_batch([transaction], alone=True)
             else:
@@ -459,6 +461,10 @@ class _Batch:
                     self._reply(transaction, outcomes)
         finally:
             self._database.locks.release(self._declared_keys[: limits.ISOLATED_KEYS_MAX])
+
+    def _may_succeed_alone(self, failure: Failure) -> bool:
+        """True if the batch was refused for a reason, such as its size, that need not apply to each transaction."""
+        return failure.kind in ("caller", "wrong type")
 
     def _resolve_late(self, in_doubt: InDoubtCommit, unknown: Failure) -> None:
         """Keep asking in the background whether a commit took effect, for as long as a transaction waits for the
@@ -480,7 +486,7 @@ class _Batch:
             in_doubt.close()
             if isinstance(result, PutResult) and not result.done:
                 if is_wanted():
-                    _Batch([one for one, _ in waiting], self._watched, self._must_run_alone).start()
+                    Batch([one for one, _ in waiting], self._watched, self._must_run_alone).start()
                 return
             failure = None if isinstance(result, PutResult) else unknown
             for author, what in self._after_commit if failure is None else ():
@@ -492,15 +498,15 @@ class _Batch:
 
         steps.run(in_doubt.resolve(is_wanted), end)
 
-    def _reply(self, transaction: _Transaction, outcome: Any) -> None:
+    def _reply(self, transaction: Transaction, outcome: Any) -> None:
         failed = type(outcome) in (Failure, WatchedKeyChanged)
         self._database.store.count("transaction_aborts" if failed else "transaction_commits")
         transaction.reply(outcome)
 
-    def _move_to_new_batch(self, transactions: list[_Transaction], alone: bool = False) -> None:
+    def _move_to_new_batch(self, transactions: list[Transaction], alone: bool = False) -> None:
         """Move transactions to a new batch. It starts with only their declared keys, because keys that other
         transactions have used would count against its limits."""
-        batch = _Batch(transactions, {}, alone)
+        batch = type(self)(transactions, {}, alone)
         batch._began_ms = self._began_ms
         batch.start()
 

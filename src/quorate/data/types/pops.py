@@ -97,7 +97,7 @@ async def _remove(
 ) -> list[tuple[bytes, Outcome]]:
     """Remove `names`, and return those that were still there, with their outcomes. During the write, `taken` lists
     them, so that this node's other pops choose different members."""
-    action = POP if session.coordinates_edits(key) else REMOVE
+    action = REMOVE if session.is_register(key) else POP
     others = taken.get(key, frozenset())
     own = frozenset(names) - others
     taken[key] = others | own

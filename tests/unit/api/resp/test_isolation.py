@@ -161,7 +161,7 @@ def test_adding_and_then_removing_an_element_counts_as_a_write_for_watch(
     "command",
     [
         ("WATCH", "k"),
-        ("EVAL", "return 1", 1, "k"),
+        ("EVAL", "return 1", 2, "k", "l"),
         ("SET", "k", 1, "NX"),
         ("HSETNX", "k", "a", 1),
         ("EXPIRE", "k", 5, "NX"),

@@ -130,11 +130,10 @@ def test_pipelined_increments_of_one_key_share_a_request() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("INCR", "k") * 50 + command("DECRBY", "k", 2) + command("INCRBYFLOAT", "k", 0.5))
-    session.store.release()
-    assert [len(request.changes) for request in session.store.requests] == [1, 51], "the first came alone"
     while session.store.held:
         session.store.release()
         session.scheduler.run()
+    assert len(session.store.requests) == 3, "the first came alone, and the others fetch and commit"
     assert session.replies() == [*range(1, 51), 48, b"48.5"]
 
 

@@ -68,9 +68,9 @@ def test_the_number_and_size_of_cached_scripts_are_limited(monkeypatch: pytest.M
     assert client.call("SCRIPT", "EXISTS", *map(sha1, bodies)) == [1, 0, 1]
 
 
-def test_a_script_can_use_only_keys_of_conflicts_none_buckets() -> None:
+def test_a_script_on_several_or_undeclared_keys_needs_conflicts_none() -> None:
     plain = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
-    assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", INCREMENT_SCRIPT, 1, "carts:k", 1)
+    assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", INCREMENT_SCRIPT, 2, "carts:k", "carts:l", 1)
     assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", "redis.pcall('DEL', 'carts:k')", 0)
 
 

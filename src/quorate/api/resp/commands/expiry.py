@@ -143,7 +143,6 @@ COMMANDS = [
         events=writes("g", b"expire"),
         is_one_put=True,
         joins_batches=True,
-        joins_requests=True,
         example="$s 9",
     ),
     on_key(
@@ -158,7 +157,6 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
-        joins_requests=True,
         example="$s 9",
     ),
     on_key(
@@ -172,7 +170,6 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
-        joins_requests=True,
         example="$s 1",
     ),
     on_key(
@@ -186,7 +183,6 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
-        joins_requests=True,
         example="$s 1",
     ),
     on_key(

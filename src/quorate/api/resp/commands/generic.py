@@ -11,11 +11,11 @@ from quorate.api.resp.bucket_refusals import ERROR_PREFIXES_BY_MEDIA_TYPE
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_database_number, parse_int64, parse_options, sort_clauses
-from quorate.api.resp.traits import CONDITIONS_NEED, for_target
+from quorate.api.resp.traits import for_target
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.events import RENAMES, stores, writes
-from quorate.data.keys import Key
+from quorate.data.keys import CONDITIONS_NEED, Key
 from quorate.data.session import Operation
 from quorate.data.ttls import BUCKET
 from quorate.data.typed import dumps

@@ -195,7 +195,6 @@ COMMANDS = [
         _GROUP,
         grows=True,
         is_one_put=True,
-        joins_requests=True,
         example="$geo 2 2 n",
     ),
     on_key("geopos", geopos, 2, USUAL_ARGUMENTS_MAX, "The positions of members", READ, _GROUP),

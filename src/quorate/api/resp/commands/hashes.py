@@ -22,10 +22,10 @@ from quorate.api.resp.commands.collections import (
 from quorate.api.resp.commands.expiry import UNIT_MS_BY_OPTION, invalid_ttl_message
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options
 from quorate.api.resp.traffic.pipeline import REMOVES_FIELDS, SETS_FIELDS
-from quorate.api.resp.traits import CONDITIONS_NEED, Pops
+from quorate.api.resp.traits import Pops
 from quorate.base.errors import CallerError
 from quorate.data.events import BY_TYPE, Events, removes, writes
-from quorate.data.keys import FIELD_TTLS_NEED
+from quorate.data.keys import CONDITIONS_NEED, FIELD_TTLS_NEED
 from quorate.data.session import Operation
 from quorate.data.ttls import NEVER
 from quorate.data.types import elements, hashes

@@ -39,7 +39,6 @@ COMMANDS = [
         events=writes("$", b"pfadd"),
         grows=True,
         is_one_put=True,
-        joins_requests=True,
         example="$hll n",
     ),
     on_keys(

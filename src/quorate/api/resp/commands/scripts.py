@@ -1,6 +1,7 @@
-"""EVAL, FCALL, SCRIPT and FUNCTION: Lua scripts and libraries of functions, on keys of `conflicts=none` buckets.
+"""EVAL, FCALL, SCRIPT and FUNCTION: Lua scripts and libraries of functions.
 
-A script is the body of a transaction (`data.transactions`). It may run several times, and only the last run counts.
+A script is the body of a transaction (`data.transactions`), or of a batch on one always-writable key (`one_key`). It
+may run several times, and only the last run counts.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ import msgspec
 
 from quorate.api.arguments import NOT_AN_INTEGER
 from quorate.api.resp import replies
+from quorate.api.resp.bucket_refusals import require_script_support
 from quorate.api.resp.call import Call, handler_of, on_keys
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.leader.script_programs import load_script
+from quorate.api.resp.one_key import run_on_one_key
 from quorate.api.resp.options import flag, parse_int64, parse_options
 from quorate.api.resp.pops import run_until_outcome_known
 from quorate.api.resp.scripting import host_cache, libraries
@@ -34,10 +37,10 @@ from quorate.base import databases, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.data.glob import compile_glob, matches
-from quorate.data.keys import require_no_conflicts
 from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.transactions.lookahead import Lookahead
+from quorate.data.transactions.one_key import Access
 from quorate.data.typed import dumps
 
 KILL_QUESTION: Final = b"KILL-SCRIPTS"
@@ -66,7 +69,7 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script, exam
         names = arguments[3 : 3 + count]
         others = arguments[3 + count :]
         keys = [call.key(name) for name in names]
-        require_no_conflicts(call.store, keys, "scripts need")
+        require_script_support(call.server.store, keys)
         invocation = Invocation(names, others, call.resp3, call.database.random())
         source = None
         if is_function:
@@ -90,7 +93,11 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script, exam
             only_reads = read_only or b"no-writes" in script_flags
             allows_oom = b"allow-oom" in script_flags
         runs = _ScriptRuns(digest, source, invocation, only_reads, allows_oom)
-        return await (runs.run(call) if call.workspace is not None else run_until_outcome_known(call, keys, runs.run))
+        if call.workspace is not None:
+            return await runs.run(call)
+        if keys and not call.is_register(keys[0]):
+            return await run_on_one_key(call, keys[0], runs.run, Access.READ if only_reads else Access.UPDATE)
+        return await run_until_outcome_known(call, keys, runs.run)
 
     flags = (*(READ if read_only else WRITE), "noscript")
     return on_keys(
@@ -116,6 +123,7 @@ class _ScriptRuns:
         workspace = call.workspace
         assert workspace is not None, "a script is a transaction"
         workspace.ignores_maxmemory |= self._allows_oom
+        workspace.has_run_script = True
         clock = call.database.clock
         long_steps = call.database.long_steps
         # Yield between scripts, or a pipeline of short ones would stall the node. A leader already yields elsewhere.

@@ -22,11 +22,11 @@ from quorate.api.resp.commands.string_arguments import (
 )
 from quorate.api.resp.options import INTEGER_MAX, parse_finite_float, parse_int64, parse_options, split_clauses
 from quorate.api.resp.traffic.pipeline import SETS
-from quorate.api.resp.traits import CONDITIONS_NEED, Pops, has_option, lacks_option, only_if
+from quorate.api.resp.traits import Pops, has_option, lacks_option, only_if
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.events import Events, writes
-from quorate.data.keys import Key
+from quorate.data.keys import CONDITIONS_NEED, Key
 from quorate.data.session import Operation
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import counters, generic, strings, subsequences
@@ -170,7 +170,6 @@ def _increment_command(name: str, sign: int, arguments: int, summary: str, examp
         _GROUP,
         is_one_put=True,
         joins_batches=True,
-        joins_requests=partial(plain.join_increment, sign),
         fast_path=partial(plain.fast_increment_handler, sign),
         events=writes("$", b"incrby"),
         grows=True,
@@ -194,7 +193,6 @@ COMMANDS = [
         _GROUP,
         fast_path=plain.fast_get_handler,
         is_short=True,
-        joins_requests=True,
     ),
     on_keys("mget", mget, 2, BULK_ARGUMENTS_MAX, "The values of several keys", READ, _GROUP, example="$s $n"),
     on_key("strlen", strlen, 2, 2, "The size of a value in bytes", READ, _GROUP),
@@ -266,7 +264,6 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
-        joins_requests=True,
         example="$s 9 v",
     ),
     on_key(
@@ -280,7 +277,6 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
-        joins_requests=True,
         example="$s 9 v",
     ),
     on_keys(
@@ -341,7 +337,6 @@ COMMANDS = [
         _GROUP,
         events=writes("$", b"append"),
         grows=True,
-        joins_requests=True,
         example="$s w",
     ),
     on_key(
@@ -371,7 +366,6 @@ COMMANDS = [
         events=writes("$", b"incrbyfloat"),
         grows=True,
         is_one_put=True,
-        joins_requests=True,
         example="$n 1",
     ),
 ]

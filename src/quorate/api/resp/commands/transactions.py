@@ -2,7 +2,7 @@
 
 EXEC sends an array header, and then the connection replays the queued commands. Their replies become the array's
 elements. So a batch has the limits, rights and ordering of any pipeline. In `conflicts=none` buckets its commands form
-one transaction (`batches`). In other buckets, other clients can read and write between the commands.
+one transaction (`batches`). In other buckets, its shape decides how it runs (`shapes`).
 
 Queuing a command that its bucket can never accept aborts the batch (`bucket_refusals`).
 

@@ -1,100 +1,141 @@
-"""Runs the commands of a pipeline that have waited for the same always-writable key.
+"""Runs the commands of a pipeline that have waited for the same always-writable key, so that they share a sync.
 
-They start together, and each hands its one request to the key's queue. The queue joins as many as it can
-(`data.types.joins`), and has one request under way at a time. Only the queue retries, so no retry can reorder them.
+They start together, and enter a queue of their connection. Consecutive ones run as one batch (`api.resp.one_key`). None
+has been answered, so all may take effect at one instant. If the batch is refused, each runs alone, and so succeeds or
+fails as it would without a pipeline.
+
+Rejected: sending the commands side by side. A retry or another coordinator could reorder them.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from quorate.api.resp.call import ClientCall, DataCommand, started
+from quorate.api.resp.call import Call, ClientCall, count_lookups, until_served
+from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.overload_retries import FastPathSession
-from quorate.api.resp.traffic.pipeline import JoinedRequest, PendingReply
+from quorate.api.resp.one_key import access_of, combined_access, run_on_one_key
 from quorate.api.resp.traits import Handler
 from quorate.base import limits, steps
-from quorate.base.admission.limit import ABANDONED, GaveUp
+from quorate.base.admission.limit import ABANDONED
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
-from quorate.data.rights import Need, require
-from quorate.data.run_command import run_command
-from quorate.data.session import Operation, raise_if_failure, send_write
-from quorate.data.types.joins import Joiner, Request
-from quorate.data.workspaces.operations import done
-from quorate.dynamo.requests import GetRequest, GetResult, PutReply
-from quorate.values.requests import PutRequest
+from quorate.data.run_command import outcome_of
+from quorate.data.session import Operation
+from quorate.data.transactions.one_key import Access
 
-_REQUESTS_MAX: Final = 2 * limits.CHANGES_PER_STEP_MAX
-"""How many requests one step looks at."""
+_COMMANDS_MAX: Final = 1_024
+_BYTES_MAX: Final = limits.MIB
+"""A batch ends after the command with which the client's unsent replies have grown by this much."""
 
 
-def joined_handler(run: DataCommand) -> Handler:
-    """Return the handler of a command that sends at most one request, before it first waits."""
+class JoinedCommand(NamedTuple):
+    """A command or MULTI in its connection's queue."""
+
+    call: Call
+    key: Key
+    access: Access
+    run_in_batch: Callable[[Call], Operation[Any]]
+    run_alone: Callable[[], Operation[Any]]
+    reply: Callable[[Any], None]
+
+
+def joined_handler(command: Command) -> Handler:
+    run = command.run
+    assert run is not None, "it is a data command"
+    access = access_of(command)
+
+    async def run_in_batch(arguments: list[bytes], inside: Call) -> bytes:
+        reply = await run(inside, arguments)
+        count_lookups(inside, command, arguments)
+        return reply
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        call = _JoinedCall(connection)
+        call = ClientCall(connection)
         call.command = arguments
-        run_command(call, started(run, call, arguments), call.reply)
+        key = call.key(command.keys(arguments)[0])
+        alone = partial(until_served, call, run, arguments)
+        join(JoinedCommand(call, key, access, partial(run_in_batch, arguments), alone, call.reply))
 
     return handler
 
 
-class _JoinedCall(ClientCall):
-    def get(self, key: Key, r: int = 0, by_name: bool = False) -> Operation[GetResult]:
-        require(self.account, Need.READ, key[0])
-        return self._join(GetRequest(key[0], key[1]))
-
-    def ask(self, ask: Any, request: Any) -> Operation[Any]:
-        return self._join(request)
-
-    def _send_put(self, gave_up: GaveUp, request: PutRequest, reply: PutReply) -> None:
-        join(self.connection, self.pending, request, reply)
-
-    def retry(self, ask: Any, request: Any, answer: Any) -> Operation[Any]:
-        return done(answer)
-
-    async def _join(self, request: Request) -> Any:
-        return raise_if_failure(await steps.Wait(partial(join, self.connection, self.pending, request)))
+def join(command: JoinedCommand) -> None:
+    """Queue a command. The queue starts when the commands that are ready now have joined it."""
+    connection = command.call.connection
+    pipeline = connection.pipeline
+    lane = None if pipeline.is_ordered else command.key
+    queue = pipeline.joined_commands.setdefault(lane, deque())
+    queue.append(command)
+    if len(queue) > 1:
+        return
+    start = partial(_start_queue, connection, lane)
+    if pipeline.is_ordered and connection.flow.parser.has_more:
+        command.call.database.scheduler.call_soon(start)
+    else:
+        pipeline.key_order.after_ready(start)
 
 
-def join(connection: RespConnection, pending: PendingReply, request: Request, reply: Callable[[Any], None]) -> None:
-    """Queue a request. The queue starts when the commands that are ready now have added theirs."""
-    key = (request.bucket, request.key)
-    queues = connection.pipeline.joined_requests
-    queue = queues.setdefault(key, [])
-    queue.append(JoinedRequest(pending, request, reply))
-    if len(queue) == 1:
-        connection.pipeline.key_order.after_ready(partial(_start_queue, connection, key))
+def _start_queue(connection: RespConnection, lane: Key | None) -> None:
+    steps.run(_run_queue(connection, lane))
 
 
-def _start_queue(connection: RespConnection, key: Key) -> None:
-    steps.run(_run_queue(connection, key))
-
-
-async def _run_queue(connection: RespConnection, key: Key) -> None:
-    server = connection.server
-    queue = connection.pipeline.joined_requests[key]
-    bytes_max = min(limits.ONE_ROUND_WRITES_BYTES_MAX, server.value_bytes_max)
+async def _run_queue(connection: RespConnection, lane: Key | None) -> None:
+    pipeline = connection.pipeline
+    queue: deque[JoinedCommand] = pipeline.joined_commands[lane]
+    refused_count = 0
     while queue:
-        send = partial(_send, connection, queue[0].pending)
-        joiner = Joiner(send, server.clock.wall_ms(), server.store.level(), bytes_max)
-        results = await joiner.run_first([one.request for one in queue[:_REQUESTS_MAX]])
-        for place, result in enumerate(results):
-            queue[place].reply(result)
-        del queue[: len(results)]  # Only now, so that a command that a reply has started begins no second run.
-    del connection.pipeline.joined_requests[key]
+        refusal = ABANDONED if connection.flow.transport is None else pipeline.sequence.refusal
+        batch = [queue[0]] if refused_count else _leading_batch(queue)
+        results: list[Any]
+        if refusal is not None:
+            results = [refusal]
+        elif len(batch) == 1:
+            refused_count = max(0, refused_count - 1)
+            results = [await outcome_of(batch[0].call, batch[0].run_alone())]
+        else:
+            results = await _run_together(batch)
+            refused_count = 0 if results else len(batch)
+        for result in results:
+            queue[0].call.announce_writes()
+            queue[0].reply(result)
+            queue.popleft()  # Only now, so that a command that the reply has started begins no second run.
+    del pipeline.joined_commands[lane]
 
 
-async def _send(connection: RespConnection, pending: PendingReply, request: Any) -> Any:
-    if connection.flow.transport is None:
-        return ABANDONED
-    session = FastPathSession(pending)
-    store = session.store
-    send: Any = store.get
-    if type(request) is not GetRequest:
-        send = partial(send_write, store.put if type(request) is PutRequest else store.change_expiry, session.gave_up)
-    result = await steps.Wait(partial(send, request))
-    return await session.retry(send, request, result) if isinstance(result, Failure) else result
+def _leading_batch(queue: deque[JoinedCommand]) -> list[JoinedCommand]:
+    batch: list[JoinedCommand] = []
+    for command in queue:
+        if len(batch) == _COMMANDS_MAX or command.key != queue[0].key:
+            break
+        batch.append(command)
+    return batch
+
+
+async def _run_together(batch: list[JoinedCommand]) -> list[Any]:
+    """Run as many of the first commands as fit into one step. Returns their results, or none if nothing was done."""
+    results: list[Any] = []
+
+    async def body(outer: Call) -> None:
+        results.clear()
+        clock = outer.database.clock
+        ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
+        pipeline = outer.connection.pipeline
+        room_bytes = _BYTES_MAX + pipeline.held_bytes
+        for command in batch:
+            inside = command.call.fork(outer.workspace)
+            result = await outcome_of(inside, command.run_in_batch(inside))
+            results.append(result)
+            room_bytes -= len(result) if isinstance(result, bytes) else 0
+            if room_bytes < pipeline.held_bytes or clock.monotonic_ms() > ends_ms:
+                return
+
+    call = batch[0].call.fork()
+    access = combined_access([command.access for command in batch])
+    failure = await outcome_of(call, run_on_one_key(call, batch[0].key, body, access))
+    if isinstance(failure, Failure):
+        return [failure] * len(results) if failure.kind == "unknown" else []
+    return results

@@ -8,8 +8,8 @@ A command that waits for the reply to the one before it waits for a sync. Four r
 - **Streaks.** A pop or MULTI must follow all earlier commands, whatever their keys. Without `as_redis`, it waits for
   their replies, and then begins a *streak*: the commands directly behind it join its sequence while their keys are in
   its group. They may be pops and MULTIs too.
-- **Joins.** Without `as_redis`, simple commands that would wait for an always-writable key start together, and their
-  requests are joined (`joined_commands`).
+- **Joins.** Commands and MULTIs that would wait for an always-writable key start together, and run as one batch
+  (`joined_commands`).
 - **Messages.** A PUBLISH waits for all earlier replies, but holds back only the commands that could tell: those that
   may publish, pop or subscribe.
 """
@@ -19,6 +19,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from quorate.api.resp.bucket_refusals import require_support
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.traffic.pipeline import (
@@ -37,7 +38,9 @@ from quorate.api.resp.traffic.pipeline import (
 )
 from quorate.base import limits
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import split_name
+from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.interface.notifications.protocol import SUBSCRIBES
 from quorate.values.transactions.protocol import Group
@@ -75,7 +78,7 @@ def ticket_for(connection: RespConnection, command: Command, arguments: list[byt
         pipeline.streak = None
         if group:
             _join_sequence(connection, ticket, group)
-        elif command.joined is not None and _may_join_requests(connection, arguments, ticket):
+        elif _gains_by_batching(pipeline, ticket) and _may_join_batch(connection, command, arguments):
             ticket.kind = JOINED
             ticket.members = NO_MEMBERS
             ticket.held_bytes += argument_bytes_of(arguments)
@@ -100,6 +103,21 @@ def ticket_for_multi(connection: RespConnection, commands: list[list[bytes]], ke
         ticket.names = []  # Later commands join the streak, or wait for all of it.
         _join_streak(connection, ticket, streak)
     _follow_messages(connection, ticket, commands)
+    return ticket
+
+
+def ticket_for_one_key(connection: RespConnection, commands: list[list[bytes]]) -> Ticket:
+    """Return the ticket of a MULTI that may join the queue of its always-writable key."""
+    pipeline = connection.pipeline
+    if pipeline.streak is not None:
+        return ticket_on_all_keys(connection)
+    table = connection.server.commands.all
+    on_key = [arguments for arguments in commands if not table[arguments[0].upper()].is_message]
+    name = connection.state.key_names(table[on_key[0][0].upper()], on_key[0])[0]
+    ticket = Ticket(JOINED, [ALL_KEYS if pipeline.is_ordered else name])
+    _follow_messages(connection, ticket, on_key)  # Its PUBLISH commands wait for the earlier replies anyway.
+    if len(on_key) < len(commands):
+        ticket.names.append(MESSAGES)
     return ticket
 
 
@@ -159,7 +177,10 @@ def _may_publish(connection: RespConnection, arguments: list[bytes]) -> bool:
 def _ordered_ticket(connection: RespConnection, command: Command, arguments: list[bytes]) -> Ticket:
     pipeline = connection.pipeline
     is_pipelined = connection.flow.parser.has_more or not pipeline.key_order.is_idle()
-    if is_pipelined and command.kind == READS and command.on_one_key and _reads_may_reorder(connection, arguments[1]):
+    if is_pipelined and _joins_in_order(connection, command, arguments):
+        ticket = Ticket(JOINED, [ALL_KEYS])
+        _follow_messages(connection, ticket, [arguments])
+    elif is_pipelined and command.kind == READS and command.on_one_key and _reads_may_reorder(connection, arguments[1]):
         ticket = Ticket(READS, [ALL_KEYS])
     elif is_pipelined and command.in_sequence is not None:
         ticket = Ticket(IN_SEQUENCE, [ALL_KEYS])
@@ -174,6 +195,18 @@ def _ordered_ticket(connection: RespConnection, command: Command, arguments: lis
     ticket.held_bytes = argument_bytes_of(arguments)
     ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
     return ticket
+
+
+def _joins_in_order(connection: RespConnection, command: Command, arguments: list[bytes]) -> bool:
+    """True for a write of an always-writable key, and for a read that directly follows one. Other reads run side by
+    side."""
+    if not _may_join_batch(connection, command, arguments):
+        return False
+    pipeline = connection.pipeline
+    name = command.keys(arguments)[0]
+    if command.kind != READS:
+        pipeline.last_joined_name = name
+    return name == pipeline.last_joined_name
 
 
 def _reads_may_reorder(connection: RespConnection, name: bytes) -> bool:
@@ -246,14 +279,30 @@ def _group_to_join(connection: RespConnection, command: Command, arguments: list
     return connection.pipeline.sequence.outbox.batches.group_for(keys)
 
 
-def _may_join_requests(connection: RespConnection, arguments: list[bytes], ticket: Ticket) -> bool:
-    if len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS or not connection.pipeline.key_order.would_hold(ticket):
+def _gains_by_batching(pipeline: Pipeline, ticket: Ticket) -> bool:
+    """Changes of different members share a write at their coordinator anyway, which costs less than a batch."""
+    return pipeline.key_order.would_hold(ticket) and not pipeline.key_order.can_run_beside_waiting(ticket)
+
+
+def _may_join_batch(connection: RespConnection, command: Command, arguments: list[bytes]) -> bool:
+    """True for a small command on one always-writable key, which its bucket supports."""
+    if command.joined is None or len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS:
         return False
+    store = connection.store
     try:
-        bucket = connection.store.bucket_properties(split_name(ticket.names[0])[0])
-    except CallerError:
+        names = command.keys(arguments)
+        if not names or names.count(names[0]) < len(names) or command.target_database is not None:
+            return False
+        key = connection.state.key(names[0])
+        if store.bucket_properties(key[0]).uses_consensus or store.level() < LEVEL_0_17:
+            return False
+        require_support(store, command, arguments, [key] * len(names))
+    except (CallerError, Failed):
         return False
-    return not bucket.uses_consensus and argument_bytes_of(arguments) <= limits.PIPELINE_REQUEST_BYTES
+    server = connection.server
+    if command.script is not None and server.cached_code(command.script, arguments[1]) is None:
+        return False
+    return not server.may_pop(arguments) and argument_bytes_of(arguments) <= limits.PIPELINE_REQUEST_BYTES
 
 
 def _join_sequence(connection: RespConnection, ticket: Ticket, group: Group) -> None:

@@ -26,7 +26,7 @@ from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.values.crdt.taken_versions import TakeTracker, completion_of
 from quorate.values.crdt.takes import CompletionRecord, Take
 from quorate.values.crdt.writes import ElementWrite
-from quorate.values.elements.changes import EXCHANGE
+from quorate.values.elements.changes import EXCHANGE, guards_whole_key
 from quorate.values.leased_writes import is_part_of_move, takes_data
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.requests import OriginNode
@@ -119,6 +119,8 @@ class Handover:
         for one in requests:
             if tracker is not None and type(one.outcome) is tuple:
                 self._takes_by_request[one], is_vague = tracker.next(one.request.changes, one.outcome)
+                # The changes of a batch that replaces its key do not show which values its client gets.
+                is_vague = is_vague or (one.request.batch is not None and guards_whole_key(one.request.changes[0]))
                 self._vague_requests += [one] * is_vague
 
     def _completion_record(self, one: WaitingRequest) -> CompletionRecord | None:

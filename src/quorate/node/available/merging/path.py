@@ -18,6 +18,7 @@ from quorate.net.waits import run
 from quorate.node.available.combined_writes import CombinedWrites
 from quorate.node.available.leases.move_locks import first_region_extra_ms, needs_one_coordinator
 from quorate.node.available.leases.service import Leases
+from quorate.node.available.merging.batches import KeyBatches
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, too_few_replicas_failure, witnesses_for
 from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
@@ -36,6 +37,7 @@ class MergingPath(Path):
     def __init__(self, operations: Operations, admission: Admission, leases: Leases) -> None:
         super().__init__(operations, admission)
         self.leases: Final = leases
+        self._batches: Final = KeyBatches(self, leases)
         self._combined: Final = CombinedWrites(self.node)
 
     def _admit(self, put: Put, refusal: Failure | None) -> bool:
@@ -90,6 +92,9 @@ class MergingPath(Path):
         node, request, placement = self.node, request_of(put), put.placement
         if not self.leases.locks.admit(put, request):
             return
+        if request.batch is not None:
+            self._batches.submit(put, request.batch)
+            return
         witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
         if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
             put.reply(too_few_replicas_failure(node, placement))
@@ -107,7 +112,9 @@ class MergingPath(Path):
                     self.load.count_failed_get if isinstance(one.request, GetRequest) else self.load.count_failed_put
                 )
                 one.answer(failed(Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)))
-        if writes:
+        if writes and writes[0].request.batch is not None:
+            self._batches.serve(key, writes[0], done)
+        elif writes:
             ElementOperation(self, self.leases, key, writes, done).advance()
         else:
             done(key)

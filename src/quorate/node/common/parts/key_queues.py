@@ -173,8 +173,8 @@ class KeyQueues:
 def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     """How many requests from the front of the queue one operation can serve.
 
-    A very large write runs alone, and so does a check of whether a failed pop took effect. Within one operation, no
-    ordinary write may precede a GETDEL, because GETDEL must return a value that is already stored
+    A very large write runs alone, and so do a batch and a check of whether a failed pop took effect. In one operation,
+    no ordinary write may precede a GETDEL, because GETDEL must return a value that is already stored
     (`values.crdt.takes`). A write that replaces a whole collection must be the operation's last. An import may send the
     rest of that collection in later writes, and these recognise the collection by the operation's timestamp. Only its
     equals may follow a write with a `forward_id`, because another write could drop the version that stores the id.
@@ -185,6 +185,8 @@ def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     for place, one in enumerate(waiting):
         request = one.request
         if isinstance(request, PutRequest) and (changes := request.changes):
+            if request.batch is not None:
+                return max(1, place)
             if named is not None and changes != named.changes:
                 return place
             named = request if request.forward_id else named

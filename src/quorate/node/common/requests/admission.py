@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, cast
 
-from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Code, Failure
+from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, NOW_CONFLICTS_NONE_ERROR, Code, Failure
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.node.common.buckets.live_buckets import LiveBuckets
@@ -54,6 +54,8 @@ class Admission:
         node, request, bucket = self.node, request_of(put), put.bucket
         if node.view.serves and not bucket.uses_consensus:
             refusal = _wrong_mode_failure(put, request) or refusal
+        elif request.batch is not None and bucket.uses_consensus:
+            refusal = Failure("unavailable", NOW_CONFLICTS_NONE_ERROR)
         if refusal is not None:
             self._refuse(put, refusal)
             return False

@@ -32,14 +32,14 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.overload_retries import FastPathSession, PendingRead, PendingWrite
 from quorate.api.resp.replies import bulk_header
-from quorate.api.resp.traits import CONDITIONS_NEED, has_option, only_if
+from quorate.api.resp.traits import has_option, only_if
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import stored_bucket
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads
-from quorate.data.keys import Key, condition_of_context
+from quorate.data.keys import CONDITIONS_NEED, Key, condition_of_context
 from quorate.data.run_command import run_command
 from quorate.data.session_settings import Options
 from quorate.data.tables.protection import context_of_kept_description

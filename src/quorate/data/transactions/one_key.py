@@ -1,0 +1,137 @@
+"""Runs a MULTI, a script or pipelined commands atomically on one always-writable key.
+
+They run here, on a copy of the key, like any transaction. The key's coordinator supplies the copy, and stores their
+changes as one write if the key has not changed since (`node.available.merging.batches`). Otherwise they run again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from quorate.base import steps
+from quorate.base.failure import Failure
+from quorate.data.failures import Failed
+from quorate.data.keys import SCRIPTS_NEED, Key, needs_no_conflicts
+from quorate.data.session import Operation, Session
+from quorate.data.transactions.runner import Batch, Transaction
+from quorate.data.workspaces.one_key import KeyWorkspace
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.values.batch_steps import BATCH_HOLD_MS_MAX, BatchNeed, BatchStep, state_of
+from quorate.values.elements.changes import REQUIRE_TYPE, Change
+from quorate.values.elements.elements import COUNTER
+from quorate.values.plain.results import got
+from quorate.values.requests import PutRequest
+
+T = TypeVar("T")
+S = TypeVar("S", bound=Session)
+
+_HOLD_MS_MIN: Final = 50
+_ABSENT: Final = got(None, 0, 0)
+_NO_CHANGES: Final = (Change(REQUIRE_TYPE, COUNTER),)
+_UNANSWERED_TEXT: Final = "the key's coordinator did not answer, and nothing was written; try again"
+
+
+class Access(Enum):
+    """What the commands are expected to do. It chooses the cheapest way to run them."""
+
+    READ = auto()
+    """They cannot write, so one get is enough."""
+    OVERWRITE = auto()
+    """The first one probably replaces the key, so that one put may be enough."""
+    UPDATE = auto()
+
+
+async def atomically_on_key(session: S, key: Key, body: Callable[[S], Operation[T]], access: Access) -> T:
+    """Run `body`, which may use only `key`. It may run several times. If it raises, its writes are undone."""
+
+    def start(reply: Callable[[T | Failure], None]) -> None:
+        batch = _KeyBatch([Transaction(session, {key: None}, body, reply)], {}, alone=access is Access.READ)
+        batch.access = access
+        batch.start()
+
+    outcome: T | Failure = await steps.Wait(start)
+    if isinstance(outcome, Failure):
+        raise Failed(outcome)
+    return outcome
+
+
+class _KeyBatch(Batch):
+    workspace_class = KeyWorkspace
+    access = Access.UPDATE
+    """That of the first transaction. The others have joined it while it waited for the key."""
+    _need = BatchNeed.QUORUM
+
+    async def _attempt_until_committed(self) -> list[object]:
+        key = self._keys[0]
+        if self.access is Access.OVERWRITE and (outcomes := await self._try_overwrite()) is not None:
+            return outcomes
+        if self.access is Access.READ or self._session.store.bucket_properties(key[0]).read_only:
+            workspace, outcomes = await self._run_on(await self._session.get(key))
+            if not workspace.has_written():
+                self._attempts.publish_effects(workspace)
+                return outcomes
+        return await self._update(BatchStep(int(self._database.random() * 2**53), _HOLD_MS_MIN))
+
+    async def _try_overwrite(self) -> list[object] | None:
+        workspace, outcomes = await self._run_on(_ABSENT)
+        request = workspace.as_overwrite()
+        if request is None:
+            return None
+        await self._session.put(request)
+        self._attempts.publish_effects(workspace)
+        return outcomes
+
+    async def _update(self, step: BatchStep) -> list[object]:
+        fetch = PutRequest(*self._keys[0], changes=_NO_CHANGES)
+        found = (await self._send(fetch, step)).before
+        while True:
+            assert found is not None, "the coordinator refuses with the key's value"
+            try:
+                self._attempts.begin()
+                workspace, outcomes = await self._run_on(found)
+            except Exception:
+                self._end_hold(fetch, step)
+                raise
+            # A run that has outlasted its hold needs a longer one.
+            hold_ms = min(2 * max(step.hold_ms, int(self._last_run_ms)), BATCH_HOLD_MS_MAX)
+            self._need = workspace.need()
+            step = BatchStep(step.token, hold_ms, state_of(found), self._need)
+            result = await self._send(workspace.writes()[0], step)
+            if result.done:
+                self._attempts.publish_effects(workspace)
+                return outcomes
+            found = result.before
+            await self._attempts.back_off_after_lost_race()
+
+    async def _run_on(self, found: GetResult) -> tuple[KeyWorkspace, list[object]]:
+        self._charge_memory(-self._held_bytes)
+        reads = {self._keys[0]: self._charge_read(found)}
+        while True:
+            workspace, outcomes = await self._run_with_pages(reads)
+            assert isinstance(workspace, KeyWorkspace)
+            if workspace.missing_keys:
+                raise needs_no_conflicts(self._keys[0][0], SCRIPTS_NEED)
+            if not workspace.missing_listings:
+                self._database.check_transaction_bytes(workspace.string_bytes, "writes")
+                return workspace, outcomes
+            await self._supply_missing_inputs(workspace)
+
+    async def _send(self, request: PutRequest, step: BatchStep) -> PutResult:
+        try:
+            return await self._session.put(replace(request, batch=step))
+        except Failed as error:
+            if error.failure.kind != "unknown" or len(request.changes) > 1:
+                raise
+            raise Failed(replace(error.failure, kind="unavailable", message=_UNANSWERED_TEXT, code=None)) from None
+
+    def _end_hold(self, fetch: PutRequest, step: BatchStep) -> None:
+        """Let the key's other writes go on. A second fetch takes over the hold, and keeps it for no time."""
+        self._session.store.put(replace(fetch, batch=BatchStep(step.token, 0)), lambda _: None)
+
+    def _may_succeed_alone(self, failure: Failure) -> bool:
+        lacks_majority = failure.kind == "unavailable" and self._need is not BatchNeed.QUORUM
+        return lacks_majority or super()._may_succeed_alone(failure)

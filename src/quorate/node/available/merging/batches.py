@@ -1,0 +1,189 @@
+"""The coordinator's part in a *batch*: a MULTI, a script or some pipelined commands on one always-writable key.
+
+The batch runs on its client's node (`data.transactions.one_key`), and sends two requests, which both wait in the key's
+queue. The first fetches this node's record. The second, the *commit*, is applied under the key's lease, and only if the
+key is still as it was fetched. Otherwise it is refused with the current record, and the batch runs again.
+
+That check alone makes a batch atomic. But on a busy key it would always fail. So the coordinator *holds* the key's
+queue from each such reply until the commit, for a short time. Losing a hold costs only a rerun.
+
+Rejected: running the commands here. Scripts, long reads and tracked keys need the client's node, so there would be two
+ways to run each batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.base.errors import StorageError
+from quorate.base.failure import Failure
+from quorate.base.keyspace import key_hash
+from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.messages import Conflict
+from quorate.dynamo.quorum.put_plan import PutPlan
+from quorate.dynamo.requests import GetResult, PutResult
+from quorate.dynamo.ring.view import BucketView, Placement
+from quorate.dynamo.store.records import PreviousRecord
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, record_of_peer
+from quorate.node.available.leases.service import Leases
+from quorate.node.available.merging.operation import ElementOperation
+from quorate.node.available.plain.put import are_out_of_reach, witnesses_for
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.requests.admission import request_of
+from quorate.node.common.requests.path import Path
+from quorate.values.batch_steps import BatchNeed, BatchStep, state_of
+from quorate.values.crdt.claims import Rivals, is_claim
+from quorate.values.elements.changes import CLEAR, DELETE, REMOVE, Change
+from quorate.values.elements.elements import EXPIRY, has_data_elements
+from quorate.values.expiry.strings import change_expiry
+from quorate.values.plain.results import got
+from quorate.values.versions.write_rules import WriteRules
+
+_NO_MAJORITY_TEXT: Final = (
+    "a script needs a majority of the key's replicas, and so does a MULTI with a command that needs one, such as a "
+    "pop. Nothing was written. Check `quorate status`"
+)
+
+Done = Callable[[bytes], None]
+
+
+def _shown(node: NodeContext, key: bytes, record: Record | None) -> GetResult:
+    return got(record, key_hash(key), node.ports.clock.wall_ms())
+
+
+class _Hold:
+    def __init__(self, token: int, release_queue: Done) -> None:
+        self.token = token
+        self.release_queue = release_queue
+
+
+class KeyBatches:
+    """Serves the requests of batches, and holds a key's queue between them."""
+
+    def __init__(self, path: Path, leases: Leases) -> None:
+        self.path: Final = path
+        self.leases: Final = leases
+        self._node: Final = leases.node
+        self._holds: Final[dict[bytes, _Hold]] = {}
+
+    def submit(self, put: Put, step: BatchStep) -> None:
+        node = self._node
+        key = put.key
+        hold = self._holds.get(key)
+        if hold is not None and hold.token != step.token:
+            hold = None
+        if step.need is BatchNeed.FIRST_REGION and put.placement.first_sides:
+            if hold is not None:
+                self._release(key, hold)
+            self.leases.first_region.submit(key, request_of(put), put.w, put.limit, put.reply)
+        elif hold is None:
+            node.queues.do(key, put.request, put.w, put.limit, put.reply)
+        else:
+            del self._holds[key]
+            one = WaitingRequest(node.parts, put.request, put.w, put.limit, put.reply)
+            self.serve(key, one, hold.release_queue)
+
+    def serve(self, key: bytes, one: WaitingRequest, release_queue: Done) -> None:
+        """Serve a request whose turn in the key's queue has come."""
+        if one.request.batch.read is not None:
+            _Commit(self, key, one, release_queue).advance()
+            return
+        try:
+            record = self._node.storage.records.previous(key).record
+        except StorageError:
+            record = None  # The commit reads the other replicas, or reports the error.
+        self.hold_and_answer(key, one, _shown(self._node, key, record), release_queue)
+
+    def hold_and_answer(self, key: bytes, one: WaitingRequest, found: GetResult, release_queue: Done) -> None:
+        step: BatchStep = one.request.batch
+        hold = self._holds[key] = _Hold(step.token, release_queue)
+        self._node.ports.scheduler.call_later(0 if one.answered else step.hold_ms, partial(self._release, key, hold))
+        one.answer(PutResult(EMPTY_CONTEXT, 0, (), False, found))
+
+    def _release(self, key: bytes, hold: _Hold) -> None:
+        if self._holds.get(key) is hold:
+            del self._holds[key]
+            hold.release_queue(key)
+
+
+class _Commit(ElementOperation):
+    """Applies the changes of a batch, if the key is as the batch has read it."""
+
+    def __init__(self, batches: KeyBatches, key: bytes, one: WaitingRequest, done: Done) -> None:
+        super().__init__(batches.path, batches.leases, key, [one], done)
+        self._batches = batches
+        self._step: BatchStep = one.request.batch
+        self._changed_key: GetResult | None = None
+        """The key's current value, if it differs from what the batch has read."""
+
+    def _apply_requests(
+        self, found: PreviousRecord, rules: WriteRules, is_correctable: bool
+    ) -> tuple[Record | None, int]:
+        record = found.record
+        shown = _shown(self._node, self._key, record)
+        if state_of(shown) != self._step.read:
+            self._changed_key = shown
+            return None, 0
+        changes = self._changes[0]
+        expiry_ms = changes[1].value if len(changes) == 2 and changes[1].name == EXPIRY else None
+        if record is None or has_data_elements(record.elements) or not isinstance(expiry_ms, int):
+            return super()._apply_requests(found, rules, is_correctable)
+        # As in `node.available.expiry.operation`, a string's new TTL is no new version.
+        changed = change_expiry(record, expiry_ms, self._node.ports.clock.wall_ms(), rules.ttl_ms > 0)
+        return None if changed is record else changed, found.marker
+
+    def _finish_unchanged(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: PreviousRecord) -> None:
+        if self._changed_key is None:
+            super()._finish_unchanged(bucket, placement, plan, found)
+            return
+        if self._lease is not None:
+            self._lease.release()
+        self._batches.hold_and_answer(self._key, self._requests.pop(), self._changed_key, self._on_done)
+
+    def _go_on_without_majority(self) -> None:
+        self._lacks_majority = True
+        if self._step.need is not BatchNeed.QUORUM and self._requests:
+            node = self._node
+            failure = node.peers.no_majority(_NO_MAJORITY_TEXT, node.view.placement_of(self._key).read_replicas)
+            self._fail_requests(node.load.count_failed_put(failure))
+
+    def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
+        node = self._node
+        one = self._requests[0]
+        witnesses = witnesses_for(node, one.request, bucket, placement, self._key, one.w)
+        return [one] if are_out_of_reach(node, witnesses, placement) else []
+
+    def _removals_without_target(self) -> list[WaitingRequest]:
+        """Like single commands, a batch cannot remove what only unreachable replicas may hold
+        (`values.crdt.removals`)."""
+        one = self._requests[0]
+        changes = self._changes[0]
+        is_missing = changes[-1].action == CLEAR
+        for place, outcome in enumerate(one.outcome if type(one.outcome) is tuple else ()):
+            is_missing = is_missing or (changes[place].action == REMOVE and not outcome)
+        return [one] if is_missing else []
+
+    def _claims(self) -> list[WaitingRequest]:
+        return self._requests if self._claimed_changes() and not self._peer_records else []
+
+    def _claimed_changes(self) -> tuple[Change, ...]:
+        """The increments, additions or delete whose replies no other client may get too (`values.crdt.claims`)."""
+        changes = self._changes[0]
+        return (
+            DELETE if changes[-1].action == CLEAR else tuple([one for one in changes if one.name and is_claim((one,))])
+        )
+
+    def _is_raced(self, rivals: Rivals, message: Conflict) -> bool:
+        if rivals.contest_first_reply(record_of_peer(message.held), self._claimed_changes()):
+            self._withhold_replies(self._requests)
+        return False
+
+    def _end_operation(self, result: PutResult | Failure) -> None:
+        for one in self._requests:
+            if type(one.outcome) is tuple:
+                # The client's node has the replies. It learns only whether the batch has written.
+                one.outcome = (int(len(self._changes[0]) > 1),)
+        super()._end_operation(result)

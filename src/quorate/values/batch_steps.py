@@ -1,0 +1,50 @@
+"""What a batch on one always-writable key adds to its puts (`node.available.merging.batches`)."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from quorate.base.ranges import Count
+from quorate.dynamo.requests import GetResult
+from quorate.dynamo.versions.record_types import Context
+
+BATCH_HOLD_MS_MAX: Final = 500
+"""How long other writes of the key may wait for a batch. It is well below a request's timeout."""
+
+
+class BatchNeed(IntEnum):
+    """Which nodes a commit needs. A batch has the greatest need among its commands."""
+
+    QUORUM = 0
+    """Any `w` nodes. The commit takes the key's lease if it can."""
+    MAJORITY = 1
+    """The lease of a majority of the key's replicas."""
+    FIRST_REGION = 2
+    """That, and the lease that excludes other regions (`node.available.leases.first_region`)."""
+
+
+class KeyState(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Identifies what a read has returned. A key expires, and a string's TTL changes, without a new version."""
+
+    version: Context
+    expiry_ms: Count | None
+    """None if the key is absent."""
+
+
+class BatchStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    token: Count
+    """A random number that the requests of one batch share."""
+    hold_ms: Annotated[int, Meta(ge=0, le=BATCH_HOLD_MS_MAX)]
+    """How long the coordinator waits for the commit, after it has replied with the key's value."""
+    read: KeyState | None = None
+    """In a commit, what the batch has read. None in the request that fetches the key."""
+    need: BatchNeed = BatchNeed.QUORUM
+
+
+def state_of(found: GetResult) -> KeyState:
+    expiry_ms = (found.collection or found.siblings[-1]).expiry_ms if found.found else None
+    return KeyState(Context(found.context.clock), expiry_ms)
