@@ -99,6 +99,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "leases",
             "channels",
             "workers",
+            "one-key",
             "one-fault",
             "claims",
             "spares",
@@ -112,6 +113,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "tables: DynamoDB's API, indexes and change feeds. limits: quotas and eviction. "
     "leases: reads at a leader that is cut off or paused. channels: pub/sub while members change. "
     "workers: databases on hosts whose workers join and leave. "
+    "one-key: MULTIs and scripts on single always-writable keys. "
     "one-fault: every reply equals a single Redis's, while one host at a time is faulty. "
     "spares: the same, while faulty hosts are replaced automatically. "
     "claims: clients race for the same numbers, members and keys, under the same faults. "

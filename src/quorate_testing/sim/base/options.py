@@ -57,6 +57,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "leases",
         "channels",
         "workers",
+        "one-key",
         "one-fault",
         "claims",
         "spares",
@@ -69,7 +70,8 @@ class SimOptions(msgspec.Struct, frozen=True):
     change (`channels`). `workers`: databases on hosts whose workers join and leave (`workers`). `one-fault`: every
     reply equals a single Redis's, while one host at a time is faulty (`one_fault`). `spares`: the same, while
     faulty hosts are replaced automatically. `claims`: clients race for the same numbers, members and keys, under the
-    same faults. `peak`: more requests than the nodes can serve, from clients that time out and retry (`peak`)."""
+    same faults. `peak`: more requests than the nodes can serve, from clients that time out and retry (`peak`).
+    `one-key`: MULTIs and scripts on single always-writable keys (`one_key`)."""
     features: tuple[str, ...] = ()
     """The parts of the mixed, transactions or peak workload to run; empty: the seed chooses."""
     level: int = 0

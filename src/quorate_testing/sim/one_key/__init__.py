@@ -1,0 +1,1 @@
+"""The one-key workload: MULTIs, scripts and pipelines on single always-writable keys. Read `clients` first."""

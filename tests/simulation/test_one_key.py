@@ -1,0 +1,24 @@
+"""MULTIs and scripts on one always-writable key in the simulator."""
+
+from __future__ import annotations
+
+import pytest
+
+from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.run import run
+from tests.simulation.tiers import tiers
+
+OPTIONS = SimOptions(workload="one-key", seconds=10)
+
+
+@pytest.mark.parametrize("seed", tiers([1, 2, 3, 4], default=1))
+@pytest.mark.extended
+def test_batches_stay_atomic_under_faults(seed: int) -> None:
+    outcome = run(seed, OPTIONS)
+    assert outcome.violations == []
+    assert outcome.operations["hashes judged"] and outcome.operations["collect ok"]
+
+
+@pytest.mark.slow
+def test_the_one_key_workload_is_deterministic() -> None:
+    assert run(7, OPTIONS) == run(7, OPTIONS)
