@@ -24,7 +24,7 @@ from typing import Final
 
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Dot, Record, VersionVector
-from quorate.dynamo.versions.version_vectors import covers
+from quorate.dynamo.versions.version_vectors import covers, join
 from quorate.values.elements.changes import ADD, ASSIGN, ASSIGN_EXPIRING, DELETE, RAISE, Change, is_long
 from quorate.values.elements.elements import EXPIRY, elements_of, expiry_elements
 from quorate.values.pages.layout import is_paged
@@ -43,6 +43,13 @@ class Rivals:
     def __init__(self, known: VersionVector, is_near: Callable[[int], bool]) -> None:
         self._known: Final = known
         self._is_near: Final = is_near
+
+    def beyond(self, records: list[Record]) -> Rivals:
+        """The rivals that none of these `records` has."""
+        known = self._known
+        for record in records:
+            known = join(known, record.clock)
+        return Rivals(known, self._is_near)
 
     def has_any_write(self, record: Record) -> bool:
         return any(self._is_unseen(actor, counter) for actor, counter in record.clock.items())

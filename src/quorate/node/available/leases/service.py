@@ -7,9 +7,10 @@ from quorate.node.available.leases.contested_keys import ContestedKeys
 from quorate.node.available.leases.first_region import FirstRegion
 from quorate.node.available.leases.move_locks import MoveLocks
 from quorate.node.available.leases.origin_nodes import PendingTakes
-from quorate.node.available.leases.quorum_lease import Grantor
+from quorate.node.available.leases.quorum_lease import Grantor, QuorumLease
 from quorate.node.available.leases.requeue import Requeuer
 from quorate.node.common.context import NodeContext
+from quorate.replica.lease_table import WRITE
 
 
 class Leases:
@@ -19,8 +20,11 @@ class Leases:
         self.node = node
         self.grantor = Grantor(node)
         self.completions = Completions(node)
-        self.contested_keys = ContestedKeys(node.ports.clock)
+        self.contested_keys = ContestedKeys(node)
         self.first_region = FirstRegion(self.grantor, self.completions)
         self.locks = MoveLocks(self.first_region)
         self.pending_takes = PendingTakes(node, self.completions)
         self.requeuer = Requeuer(node)
+
+    def new_write_lease(self, key: bytes) -> QuorumLease:
+        return QuorumLease(self.grantor, key, WRITE)

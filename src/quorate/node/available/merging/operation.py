@@ -35,7 +35,7 @@ from typing import Any, Final
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure, error_code
-from quorate.base.keyspace import key_hash, split_storage_key
+from quorate.base.keyspace import split_storage_key
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.messages import Conflict
@@ -46,7 +46,6 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Record, record_of_peer
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.available.leases.contested_keys import OPTIONAL_LEASE_TIMEOUT_MS
 from quorate.node.available.leases.lease_rules import (
     Refusal,
     conditions_without_majority,
@@ -63,7 +62,13 @@ from quorate.node.available.leases.quorum_lease import (
 )
 from quorate.node.available.merging.open_puts import read_after_open_puts
 from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite
-from quorate.node.available.merging.put import ElementRound, new_element_put, report_missed_writes, require_witnesses
+from quorate.node.available.merging.put import (
+    ElementRound,
+    new_element_put,
+    report_missed_writes,
+    require_witnesses,
+    unchanged_result,
+)
 from quorate.node.available.plain.put import (
     ExtendedPut,
     are_out_of_reach,
@@ -83,7 +88,6 @@ from quorate.values.crdt.removals import is_targeted
 from quorate.values.elements.changes import ADD, ASSIGN, is_long, keeps_expiry
 from quorate.values.leased_writes import is_part_of_move, needs_lease
 from quorate.values.pages.selections import LongSelection
-from quorate.values.plain.results import written_context
 
 _INTERNAL_ERROR_TEXT: Final = "internal error during the write; see the node's log for details"
 _REPEATED: Final = Failure("unknown", "another replica has taken over a write of this key")
@@ -180,7 +184,7 @@ class ElementOperation(PendingWrite):
             if self._first_forward_id() and (repeated := self._repeated_requests(found.record)):
                 self._refuse_requests((repeated, _REPEATED))
                 return True
-            if self._lease is None and self._has_other_coordinator(found.record):
+            if self._lease is None and self._is_contested(found.record):
                 self._leases.contested_keys.add(key)
                 return True
             if key in node.storage.arrivals.raced and (writers := self._open_put_writers(found.record)):
@@ -214,6 +218,12 @@ class ElementOperation(PendingWrite):
             self._finish_unchanged(bucket, placement, plan, found)
         return False
 
+    def _is_contested(self, record: Record | None) -> bool:
+        """True if this write has a claim, and should take turns with the coordinator that `record` shows."""
+        if self._peer_records or not self._leases.contested_keys.shows_other_coordinator(record):
+            return False
+        return any(map(is_claim, self._changes))
+
     def _finish_unchanged(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: PreviousRecord) -> None:
         """Finish a write that changes nothing. The reply is sent only when the local record, `found`, includes all
         acknowledged writes and W nodes hold that record.
@@ -224,7 +234,7 @@ class ElementOperation(PendingWrite):
         elif not self._is_current:
             self._read(bucket, placement)
         elif record is None or self._replicated_digest == found.digest:
-            self._answer_requests(PutResult(written_context(record, key_hash(self._key)), 0))
+            self._answer_requests(unchanged_result(self._key, record))
         else:
             self._replicate_record(bucket, placement, plan, found.digest, record, found.marker)
 
@@ -276,7 +286,7 @@ class ElementOperation(PendingWrite):
         if self._needs_lease():
             timeout_ms = self._left_ms()
         elif lease is None and self._leases.contested_keys.has(self._key) and any(map(is_claim, self._changes)):
-            timeout_ms = min(OPTIONAL_LEASE_TIMEOUT_MS, -(-self._left_ms() // 2))
+            timeout_ms = self._leases.contested_keys.lease_timeout_ms(self._left_ms())
         else:
             return False
         if lease is None:

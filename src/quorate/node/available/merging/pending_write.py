@@ -12,16 +12,12 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.base.failure import Code, Failure, error_code
-from quorate.base.feature_level import LEVEL_0_17
+from quorate.base.failure import Failure, error_code
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.actor import ACTOR_MAX, includes_own_writes, member_of
-from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record
-from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import NO_PREVIOUS
-from quorate.node.available.leases.contested_keys import CONTESTED_MS
 from quorate.node.available.leases.handover import Handover
 from quorate.node.available.leases.lease_rules import refused_resets
 from quorate.node.available.leases.quorum_lease import QuorumLease
@@ -29,7 +25,6 @@ from quorate.node.available.leases.service import Leases
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.path import Path
-from quorate.replica.lease_table import WRITE
 from quorate.replica.pages.messages import PagesPush
 from quorate.values.collections.long_writes import try_rebase
 from quorate.values.collections.partial_records import PartialRecord, RecordWrite
@@ -56,7 +51,6 @@ from quorate.values.versions.write_rules import WriteRules
 MISSED_WRITES_TEXT: Final = (
     "the write is stored, but this node had missed other writes of the key, so its result is unknown"
 )
-_RACED_TEXT: Final = "the write is done, but raced with another node's write of the key, so its result is unknown"
 
 
 class PendingWrite:
@@ -288,15 +282,12 @@ class PendingWrite:
             for one, reply in zip(self._requests, first.replies, strict=True)
             if (has_changed and one.outcome == (1,) if one.request.changes == DELETE else one.outcome != reply)
         ]
-        is_near = self._node.view.is_near
-        rivals = Rivals(first.sent.clock, is_near)
-        reported = first.sent.clock
+        rivals = Rivals(first.sent.clock, self._node.view.is_near)
         for held in self._peer_records:
-            reported = join(reported, held.clock)
             if rivals.may_have_built_on(held, first.dot, first.time):
                 self._withhold_replies([one for one in self._claims() if one.request.changes != DELETE])
         if local is not None:
-            contest = Rivals(reported, is_near).contest_corrected_reply
+            contest = rivals.beyond(self._peer_records).contest_corrected_reply
             self._withhold_replies([one for one in self._claims() if contest(local, one.request.changes)])
 
     def _claims(self) -> list[WaitingRequest]:
@@ -306,18 +297,7 @@ class PendingWrite:
 
     def _withhold_replies(self, claims: list[WaitingRequest]) -> None:
         for one in claims:
-            self._leases.contested_keys.add(self._key)
-            code = Code.REPLY_UNKNOWN if self._node.view.level >= LEVEL_0_17 else None
-            one.outcome = Failure("unknown", _RACED_TEXT, code=code)
-
-    def _has_other_coordinator(self, record: Record | None) -> bool:
-        """True if another node of this region has just written the elements of `record`, and this is a claim."""
-        node = self._node
-        writer = last_writer(record, 0)
-        if writer in (0, node.ports.number) or self._peer_records or not node.view.is_near(writer):
-            return False
-        is_recent = last_writer(record, (node.ports.clock.wall_ms() - CONTESTED_MS) << LOGICAL_BITS) != 0
-        return is_recent and any(map(is_claim, self._changes))
+            one.outcome = self._leases.contested_keys.note_race(self._key)
 
     def _needs_lease(self) -> bool:
         for changes in self._changes:  # noqa: SIM110 - a generator is slower
@@ -420,7 +400,7 @@ class PendingWrite:
 
     def _new_lease(self) -> QuorumLease:
         self._reads_all = any(map(is_conditional, self._changes))
-        self._lease = lease = QuorumLease(self._leases.grantor, self._key, WRITE)
+        self._lease = lease = self._leases.new_write_lease(self._key)
         return lease
 
     def _has_lease(self) -> bool:

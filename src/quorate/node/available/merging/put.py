@@ -84,6 +84,11 @@ def require_witnesses(put: ExtendedPut, requests: list[WaitingRequest], majority
         put.witnesses = Witnesses(put.node, put.placement, put.key, majority)
 
 
+def unchanged_result(key: bytes, record: Record | None) -> PutResult:
+    """The result of a write that leaves `record` as it is."""
+    return PutResult(written_context(record, key_hash(key)), 0)
+
+
 def new_element_put(
     node: NodeContext,
     bucket: BucketView,

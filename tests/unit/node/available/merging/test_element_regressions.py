@@ -86,8 +86,10 @@ def test_the_record_of_a_frequently_incremented_counter_stays_small() -> None:
         for node in (1, 2, 3):
             cluster.coordinate(node, PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
         cluster.world.run(20)
+    cluster.world.run(100)
+    assert len(results) == 150
     numbers = [result.outcomes[0] for result in results if not isinstance(result, Failure)]
-    assert len(set(numbers)) == len(numbers) >= 144  # They race only at first, and then take turns.
+    assert len(set(numbers)) == len(numbers) >= 147  # Only the first three race. Then they take turns.
     assert read_value(cluster) == b"150"
     assert len(stored_record(cluster).clock) == 3
     assert len(stored_record(cluster).elements) <= 6
