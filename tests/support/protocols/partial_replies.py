@@ -1,7 +1,8 @@
-"""Lets a test write only those fields of an operator's reply that matter to it."""
+"""Compares JSON with the type of an operator's reply, and lets a test write only the fields that matter to it."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from msgspec import inspect
@@ -16,6 +17,27 @@ def filled(kind: Any, document: Any) -> Any:
 
 def typed(kind: Any, document: Any) -> Any:
     return read_reply(kind, filled(kind, document))
+
+
+def undeclared_fields(kind: Any, document: Any) -> set[str]:
+    """The names in the JSON `document`, at any depth, that the type `kind` does not describe."""
+    return set(_undeclared(inspect.type_info(kind), document))
+
+
+def _undeclared(kind: inspect.Type, value: Any) -> Iterator[str]:
+    match kind, value:
+        case inspect.Metadata(), _:
+            yield from _undeclared(kind.type, value)
+        case inspect.UnionType(), _:
+            yield from _undeclared(kind.types[0], value)
+        case inspect.StructType(), dict():
+            types = {one.encode_name: one.type for one in kind.fields}
+            for name, one in value.items():
+                yield from _undeclared(types[name], one) if name in types else [name]
+        case inspect.ListType(), list():
+            yield from (name for one in value for name in _undeclared(kind.item_type, one))
+        case inspect.DictType(), dict():
+            yield from (name for one in value.values() for name in _undeclared(kind.value_type, one))
 
 
 def _fill(kind: inspect.Type, value: Any) -> Any:

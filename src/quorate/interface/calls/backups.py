@@ -43,6 +43,7 @@ def _parse_digits(word: bytes) -> bytes:
 
 Folder = Annotated[str, Argument(_parse_folder)]
 BackupId = Annotated[str, Argument(_parse_backup_id)]
+KeyId = Annotated[str, Argument(lambda word: _parse_digits(word).hex())]
 WrappedKey = Annotated[bytes | None, Argument(_parse_digits, lambda key: key.hex().encode())]
 
 
@@ -181,7 +182,7 @@ class StartHistory(_BackupCall[HistoryStatus]):
     syntax = "KV.BACKUP HISTORY ON folder [key_id] [wrapped_key]"
     is_repeatable = False
     folder: Folder
-    key_id: Annotated[str, Argument(lambda word: _parse_digits(word).hex())] = ""
+    key_id: KeyId = ""
     wrapped_key: WrappedKey = None
 
     def __post_init__(self) -> None:

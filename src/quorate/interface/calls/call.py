@@ -61,7 +61,7 @@ class AdminCall(msgspec.Struct, Generic[R]):
 
     @classmethod
     def handled_by(cls, run: Callable[[Self, Reply[R]], None]) -> Handler:
-        """Pair the call with its handler, for `ClusterAdmin.serve`. This lets mypy check the handler's reply."""
+        """Pair the call with its handler, for `AdminCommands.serve`. This lets mypy check the handler's reply."""
         return Handler(cls, run)
 
     @classmethod

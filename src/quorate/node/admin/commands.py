@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from quorate.base.errors import StorageError
@@ -15,18 +16,17 @@ from quorate.interface.calls.restores import BeginRestore, HoldWrites, NoteResto
 from quorate.interface.merged_backups import Source
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
 from quorate.interface.reports.buckets import EpochIds, ShownProperties
-from quorate.interface.reports.documents import WhereDocument
 from quorate.interface.store import RestoredRecord
 from quorate.metadata.bucket_epochs import Author
 from quorate.node.admin.history.service import History
 from quorate.node.admin.replacement.service import AutoReplacement
 from quorate.node.admin.reports.inspection import Inspection
-from quorate.node.admin.reports.key_inspection import describe_key
+from quorate.node.admin.reports.key_inspection import locate_key
 from quorate.node.admin.reports.overload import overload_report
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
-from quorate.node.common.component import Reply, run_command
+from quorate.node.common.component import Reply
 from quorate.node.common.context import NodeContext
 from quorate.node.common.disks.disk_health import DiskHealth
 from quorate.node.consistent.groups.service import Groups
@@ -103,7 +103,7 @@ class AdminCommands:
             members.RaiseLevel.handled_by(lambda _, reply: self.levels.raise_level(reply)),
             reports.ShowStatus.handled_by(lambda _, reply: self.inspection.status(reply)),
             reports.EstimateStaleness.handled_by(lambda call, reply: self.staleness.ask(call.bucket, reply)),
-            reports.LocateKey.handled_by(self._locate_key),
+            reports.LocateKey.handled_by(partial(locate_key, self._node)),
             maintenance.StartRepair.handled_by(lambda call, reply: self.repair.start(call.bucket, reply)),
             maintenance.ShowRepair.handled_by(lambda _, reply: self.repair.status(reply)),
             access.SetUser.handled_by(lambda call, reply: self.users.set(call.name, call.change, call.password, reply)),
@@ -132,9 +132,6 @@ class AdminCommands:
             reply(Failure("caller", call.unserved))
         else:
             handler(call, reply)
-
-    def _locate_key(self, call: reports.LocateKey, reply: Reply[WhereDocument]) -> None:
-        run_command(describe_key(self._node, call.bucket, call.key), reply)
 
     def restore(
         self, records: Sequence[RestoredRecord], reply: Reply[RestoredKeys], source: Source | None = None

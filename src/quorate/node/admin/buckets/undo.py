@@ -18,6 +18,7 @@ from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.interface.reports.buckets import EpochIds
 from quorate.interface.undo import NAMES_MAX, RollbackPreview, describe_undo
 from quorate.metadata.bucket_epochs import Author, Undo, names_matching
 from quorate.metadata.contents import ClusterMetadata
@@ -73,7 +74,7 @@ class UndoService(Component):
         entry = self._view.bucket_epochs.entry(bucket)
         return entry.rolled_back or entry.live
 
-    def roll_back(self, bucket: bytes, undo_id: int, by: Author, reply: Reply, force: bool = False) -> None:
+    def roll_back(self, bucket: bytes, undo_id: int, by: Author, reply: Reply[EpochIds], force: bool = False) -> None:
         self._changes.roll_back(bucket, undo_id, by, reply, force)
 
     def preview(self, bucket: bytes, undo_id: int, reply: Callable[[RollbackPreview | Failure], None]) -> None:

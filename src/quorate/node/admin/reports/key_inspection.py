@@ -19,11 +19,12 @@ from quorate.dynamo.gossip.answers import Answers, GatherOperation, Wait, answer
 from quorate.dynamo.quorum.messages import HintedRead, Read, ReadReply
 from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Elements, Record, Sibling, decode_record, encode_record
+from quorate.interface.calls.reports import LocateKey
 from quorate.interface.reports.documents import CollectionCopy, KeyCopy, SiblingCopy, WhereDocument
 from quorate.interface.reports.key_copies import NO_ANSWER, compare_copies
 from quorate.net.messages import Status
 from quorate.net.waits import together
-from quorate.node.common.component import Component
+from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.storage.envelope import digest_of
 from quorate.values.elements.elements import (
@@ -55,11 +56,13 @@ _PREVIEWED_KINDS: Final = (COUNTER, HASH, LIST, SET, SORTED_SET)
 _REPLICA_STATE_NAMES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
 
 
-async def describe_key(node: NodeContext, bucket: bytes, key: bytes) -> WhereDocument:
-    """Raises `CallerError` for an invalid name."""
-    check_bucket_name(bucket)
-    check_key(key)
-    return await KeyInspection(node, bucket, key).describe()
+def locate_key(node: NodeContext, call: LocateKey, reply: Reply[WhereDocument]) -> None:
+    async def describe() -> WhereDocument:
+        check_bucket_name(call.bucket)
+        check_key(call.key)
+        return await KeyInspection(node, call.bucket, call.key).describe()
+
+    run_command(describe(), reply)
 
 
 class KeyInspection(Component):

@@ -40,7 +40,9 @@ def errors_ms(cluster: SmallCluster) -> list[int]:
 
 
 def reporting_nodes(cluster: SmallCluster) -> list[int]:
-    return [number for number, node in cluster.nodes.items() if "clock" in node.admin.inspection.report()["reason"]]
+    return [
+        number for number, node in cluster.nodes.items() if "clock" in node.admin.inspection.report().document["reason"]
+    ]
 
 
 def take_locks(cluster: SmallCluster, node: int) -> list[bool]:
