@@ -13,6 +13,7 @@ UNAVAILABLE = 5
 OUTCOME_UNKNOWN = 6
 CONDITION_NOT_MET = 7
 NOT_PRUNED = 8
+INCOMPLETE = 9
 INTERRUPTED = 130
 BROKEN_PIPE = 141
 
@@ -26,6 +27,7 @@ MEANINGS = {
     OUTCOME_UNKNOWN: "Outcome unknown: the write may have been done.",
     CONDITION_NOT_MET: "The condition was not met: nothing was written.",
     NOT_PRUNED: "For `backup`: the backup is good, but --keep or --history has failed.",
+    INCOMPLETE: "Finished, but some keys were left unchanged, or may lack writes. The output names them.",
     INTERRUPTED: "Interrupted by Ctrl-C.",
     BROKEN_PIPE: "The program that reads the output closed the pipe.",
 }
