@@ -14,9 +14,14 @@ from quorate.interface.calls.arguments import Argument, integer, json_of, parse_
 from quorate.interface.calls.call import AdminCall, HttpRoute
 from quorate.interface.calls.need import Need
 from quorate.interface.membership import NAME_BYTES_MAX, NO_REMEDY, ChangeRequest, Remedy, check_node_name
-from quorate.interface.reports.documents import AutoReplaceDocument, MembersDocument, PlanDocument, TransfersDocument
+from quorate.interface.reports.documents import (
+    AutoReplaceDocument,
+    ForceCost,
+    MembersDocument,
+    PlanDocument,
+    TransfersDocument,
+)
 from quorate.interface.reports.reply import Admin
-from quorate.metadata.plans.losses import Loss
 
 REMEDY_BYTES_MAX: Final = 64 * KIB
 CHANGE_BYTES_MAX: Final = 4 * NAME_BYTES_MAX + REMEDY_BYTES_MAX
@@ -96,12 +101,6 @@ class ForceRemoval(AdminCall[TransfersDocument]):
     lost: Annotated[list[str], _LOST]
     running: bool = False
     remedy: Annotated[Remedy, _REMEDY] = NO_REMEDY
-
-
-class ForceCost(Admin, frozen=True):
-    warnings: list[str]
-    losses: list[Loss]
-    blocked: list[str] = []
 
 
 class PreviewForce(AdminCall[ForceCost]):

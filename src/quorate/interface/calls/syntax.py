@@ -2,11 +2,11 @@
 
 | part | meaning |
 |---|---|
-| `WORD` | a fixed word, in any case |
+| `ROLLBACK` | a fixed word, in any case |
 | `name`, `[name]` | a field of the call, in this position |
 | `name...`, `[name...]` | a field that takes all further words, apart from a final flag |
-| `[WORD]` | the flag in the field `word` |
-| `[WORD name]` | a field after a keyword |
+| `[FORCE]` | the flag in the field `force` |
+| `[LIMIT name]` | a field after a keyword |
 
 Flags and keywords come last, in any order.
 """

@@ -473,6 +473,12 @@ class Flow(msgspec.Struct, frozen=True):
     partitions: int
 
 
+class ForceCost(Admin, frozen=True):
+    warnings: list[str]
+    losses: list[Loss]
+    blocked: list[str] = []
+
+
 class PlannedShare(msgspec.Struct, frozen=True):
     """The partitions that a member owns and stores, and their size, before and after a plan."""
 

@@ -24,7 +24,6 @@ from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import Side, side_of
-from quorate.interface.calls.members import ForceCost
 from quorate.interface.membership import (
     NO_REMEDY,
     AlignWorkers,
@@ -42,7 +41,14 @@ from quorate.interface.membership import (
     check_remedy,
 )
 from quorate.interface.partial_transactions import Survey, apply_remedy, refusal_reasons, remedy_warnings
-from quorate.interface.reports.documents import Flow, NamedNode, PlanDocument, PlannedShare, TransfersDocument
+from quorate.interface.reports.documents import (
+    Flow,
+    ForceCost,
+    NamedNode,
+    PlanDocument,
+    PlannedShare,
+    TransfersDocument,
+)
 from quorate.metadata.contents import ClusterMetadata, decode_ring_value
 from quorate.metadata.placement.pin_sizes import BucketSizes
 from quorate.metadata.placement.stages import move_member

@@ -38,7 +38,6 @@ from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.actor import FIRST_EPOCH_RANDOM_BITS, first_epoch
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.interface.calls.call import Reply
 from quorate.interface.calls.restores import HeldWrites, RestoredKeys, RestoreTarget
 from quorate.interface.merged_backups import Source, holds_elements_expired_in, may_merge, outcome_of, outlives
 from quorate.interface.store import Admin, RestoredRecord
@@ -46,7 +45,7 @@ from quorate.metadata.bucket_epochs import LOAD_CANCELLED_ERROR
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
-from quorate.node.common.component import Component
+from quorate.node.common.component import Component, Reply
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.buckets.conversion import without_revived
 from quorate.node.upkeep.restore.block_writes import BlockWrites
