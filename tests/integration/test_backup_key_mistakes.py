@@ -9,11 +9,11 @@ def test_backup_reports_a_misplaced_key_and_a_forgotten_one(make_cluster, tmp_pa
     cluster = make_cluster(1, patient=True)
     folder = tmp_path / "backups"
     folder.mkdir()
-    for key_file, warns in ((tmp_path / "backups.key", False), (folder / "key", True)):
+    for key_file, is_refused in ((tmp_path / "backups.key", False), (folder / "key", True)):
         key_file.touch(0o600)
         key_file.write_text("ab" * 32)
         done = cluster.cli("backup", str(folder), "--key-file", str(key_file))
-        assert (done.returncode, b"the key file is in" in done.stderr) == (0, warns)
+        assert (done.returncode != 0, b"the key file is in" in done.stderr) == (is_refused, is_refused)
 
     refused = cluster.cli("backup", str(folder))
     assert refused.returncode == 1

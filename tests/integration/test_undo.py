@@ -43,7 +43,6 @@ def test_mistakes_are_announced_listed_and_undone(make_cluster: MakeCluster) -> 
     harmful = {"ttl=1h": True, "ttl=2h": False, "max_size=1MB": False, "max_size=20KB": True, "undo=0": True}
     assert {change: warns("set", "carts", change) for change in harmful} == harmful
     assert not warns("set", "--defaults", "ttl=1h") and warns("set", "carts", "ttl=default", "undo=default")
-    assert warns("set", "empty", "ttl=1", "ttl=2")
     cluster.document("bucket", "delete", "carts", "--yes", "--wait")
     assert cluster.cli("bucket", "rollback", "carts").returncode != 0
 

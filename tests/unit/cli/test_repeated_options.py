@@ -38,6 +38,11 @@ def test_every_option_is_repeatable_or_reported(name, capsys, monkeypatch):
             assert "secret" not in shown
 
 
+def test_a_bucket_property_with_two_values_is_refused(monkeypatch):
+    monkeypatch.setattr("socket.create_connection", lambda *_: pytest.fail("the command has run"))
+    assert run(["bucket", "set", "carts", "ttl=60", "ttl=6"]) == 2
+
+
 def test_a_script_can_still_override_an_option():
     context = cli.get_command(None, "get").make_context("get", ["b", "k", "--r", "1", "--r=2"])
     assert context.params["r"] == 2

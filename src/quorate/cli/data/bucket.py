@@ -261,7 +261,7 @@ def _parse_arguments(arguments: tuple[str, ...], defaults: bool) -> tuple[str | 
     latest = {text.partition("=")[0]: text for text in properties}
     for text in properties:
         if text != (used := latest[text.partition("=")[0]]):
-            click.echo(printable(f"warning: {text} is ignored, because {used} follows it"), err=True)
+            raise click.UsageError(printable(f"{text} and {used} contradict each other. Give one of them"))
     return bucket, tuple(latest.values())
 
 

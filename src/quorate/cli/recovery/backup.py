@@ -38,7 +38,7 @@ from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document, show_message, show_table, size_text
 from quorate.cli.recovery import history
 from quorate.cli.recovery.history import Confirmation, Window
-from quorate.cli.recovery.key_file import key_file_option, new_key_command, read_keys, warn_if_key_is_in
+from quorate.cli.recovery.key_file import key_file_option, new_key_command, read_keys, refuse_key_in
 from quorate.cli.recovery.verification import open_archive, verified_backup
 from quorate.interface.backups.backups import ID_FORMAT, KEPT_BACKUPS_MAX
 from quorate.interface.backups.coverage import replication_of, straddles_conversion, uncovered_partitions
@@ -183,7 +183,7 @@ def create_command(
         require_library()
         key = read_keys(key_file)[-1]
         if isinstance(folder, Path):
-            warn_if_key_is_in(folder, key_file)
+            refuse_key_in(folder, key_file)
     began = time.monotonic()
     path = str(folder.absolute() if isinstance(folder, Path) else folder)
     members = everyone = routed_members(cluster)

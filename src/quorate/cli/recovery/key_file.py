@@ -66,11 +66,9 @@ def _parse_keys(content: bytes, name: str) -> list[BackupKey]:
     return keys
 
 
-def warn_if_key_is_in(folder: Path, key_file: Path) -> None:
+def refuse_key_in(folder: Path, key_file: Path) -> None:
     if Path(os.path.realpath(key_file)).is_relative_to(os.path.realpath(folder)):
-        show_message(
-            f"warning: the key file is in {folder}, so a copy of that folder reveals all data. Move the file", err=True
-        )
+        raise CallerError(f"the key file is in {folder}, so a copy of that folder would reveal all data. Move the file")
 
 
 key_file_option = click.option(
