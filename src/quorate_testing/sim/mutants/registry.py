@@ -46,6 +46,7 @@ MUTANT_MODULES: Final = (
     "limits",
     "leases",
     "one_fault",
+    "one_key",
     "replacement",
     "overload",
     "history",
