@@ -79,7 +79,7 @@ def test_config_set_changes_the_same_settings_as_a_reload(node: ConfiguredNode) 
         assert node.put(1, "kv.example.org") == 204
         for name, value, reason in (
             ("value_bytes_max", "1", "must be from 1024"),
-            ("value_bytes_max", "much", "must be a number of bytes"),
+            ("value_bytes_max", "much", "Expected `int`"),
             ("request_timeout_ms", "999", "must be from 1000 to 30000"),
             ("transfer_percent", "0", "must be from 5 to 100"),
             ("cache_bytes_max", "0", "cannot be changed while the node runs"),

@@ -9,16 +9,14 @@ A port that other machines can reach needs authentication: a password for client
 
 from __future__ import annotations
 
-import re
 import tomllib
-import unicodedata
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
-from quorate.base.errors import StartupError
+from quorate.base.errors import CallerError, StartupError
 from quorate.base.limits import (
     ATOMIC_COMMAND_KEYS_MAX,
     CLOCK_SKEW_MAX_MS,
@@ -47,7 +45,6 @@ from quorate.dynamo.ring.buckets import Conflicts
 from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate.server.addresses import is_loopback, is_wildcard, parse_address
 from quorate.server.directory.json_files import is_readable_by_all, reason
-from quorate.server.setting_types import explain_type_error
 
 EngineName = Literal["rocksdb", "memory"]
 
@@ -221,8 +218,7 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     try:
         configuration = msgspec.convert(settings, NodeConfiguration)
     except msgspec.ValidationError as error:
-        problem = explain_type_error(error, NodeConfiguration)
-        raise StartupError(f"invalid configuration{(f' in {path}' if path else '')}: {problem}") from None
+        raise StartupError(f"invalid configuration{(f' in {path}' if path else '')}: {error}") from None
     check_configuration(configuration)
     return configuration
 
@@ -311,10 +307,13 @@ def _read_toml(path: Path) -> dict[str, Any]:
         settings = tomllib.loads(text)
     except OSError as error:
         raise StartupError(f"cannot read configuration {path}: {reason(error)}") from None
-    except UnicodeDecodeError:
-        raise StartupError(f"configuration {path} is not UTF-8 text. Save it as UTF-8") from None
+    except CallerError as error:
+        raise StartupError(f"cannot read configuration {path}: {error}") from None
     except tomllib.TOMLDecodeError as error:
-        raise StartupError(f"configuration {path} is not valid TOML: {error}{_toml_advice(text, error)}") from None
+        raise StartupError(
+            f"configuration {path} is not valid TOML: {error}. Look there for text without straight quotes, True or "
+            "False with a capital, or a no-break space"
+        ) from None
     if is_public and (secrets := [name for name in ("secret", "password") if settings.get(name)]):
         raise StartupError(
             f"all users of this machine can read the {' and the '.join(secrets)} in {path}. Let only the node's user "
@@ -322,18 +321,6 @@ def _read_toml(path: Path) -> dict[str, Any]:
             "QUORATE_PASSWORD instead"
         )
     return settings
-
-
-def _toml_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
-    """Describe TOML mistakes that are hard to see in an editor. The faulty line itself is not shown: it may hold a
-    password."""
-    place = re.search(r"line (\d+), column (\d+)", str(error))
-    rest = text.split("\n")[int(place[1]) - 1][int(place[2]) - 1 :] if place else ""
-    if rest and not rest[0].isascii():
-        return f". Replace the character {unicodedata.name(rest[0], hex(ord(rest[0])))} there"
-    if str(error).startswith("Invalid value"):
-        return '. Put text in "quotes", and write true and false in lower case'
-    return ""
 
 
 def _describe_unknown_keys(unknown: list[str]) -> str:

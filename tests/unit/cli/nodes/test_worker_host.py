@@ -266,7 +266,7 @@ def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: l
         ({"cluster": "cluster.json", "workers": 2}, "Add --name"),
         ({"shared_client_listen": "0.0.0.0:18000", "workers": 2}, "without a password"),
         ({"shared_http_listen": "127.0.0.1:18002", "http_listen": "127.0.0.1:18001", "workers": 2}, "would both use"),
-        ({"workers": "all"}, 'a whole number without quotes, or "auto"'),
+        ({"workers": "all"}, "'all'.*workers"),
         ({"name": "a/b", "workers": 2}, "is not a valid host name"),
         ({"name": "n" * 63, "workers": 2}, "is not a valid host name"),
         ({"workers": WORKERS_MAX + 1}, "workers must be from 1 to 64; got 65"),
