@@ -13,7 +13,6 @@ import pytest
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import MIB
-from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from tests.support.processes.cluster import Cluster, MakeCluster, run_cli
@@ -178,9 +177,8 @@ def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeC
     assert b"last good backup" in cluster.output("status") and b"Check the job" not in cluster.output("status")
     with Link(cluster.address()) as link:
         link.command("KV.BACKUP", "DONE", "20200101T000000Z")
-        with pytest.raises(CallerError) as unknown:
+        with pytest.raises(CallerError):
             link.command("KV.BACKUP", "NOTHING")
-        assert code_of(unknown.value) is ReplyCode.BACKUP_USAGE
     assert b"Check the job" in cluster.output("status")
 
 

@@ -7,25 +7,26 @@ A request has three outcomes: done (no error), *not done* (`CallerError`, `Condi
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, TypeVar
 
 
 class QuorateError(Exception):
     """Root of everything that Quorate raises on purpose."""
 
+    code: str = ""
+    """A fixed word for the cause, such as `sibling-limit`, if the error has one. Branch on this, not on the text."""
+
+
+Error = TypeVar("Error", bound=QuorateError)
+
+
+def with_code(error: Error, code: str) -> Error:
+    error.code = code
+    return error
+
 
 class CallerError(QuorateError):
     """The caller's input is wrong; nothing was done, and asking again unchanged will not help."""
-
-
-SIBLING_COUNT_PREFIX: Final = "this key already has"
-SIBLING_BYTES_PREFIX: Final = "this key's siblings would total"
-"""How the refusal of one more sibling begins. It has no error code, so clients recognise it by these words."""
-
-
-def is_sibling_limit(error: QuorateError) -> bool:
-    """True if a put was refused because its key has too many siblings, or too large ones."""
-    return SIBLING_COUNT_PREFIX in str(error) or SIBLING_BYTES_PREFIX in str(error)
 
 
 class WrongType(CallerError):

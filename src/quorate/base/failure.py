@@ -51,20 +51,33 @@ class Code(IntEnum):
     """The write would add data beyond `max_size` or `maxmemory`."""
     FORBIDDEN = 22
     """The user lacks a right. Only the node that runs the command sees this code."""
+    SIBLING_LIMIT = 30
+    """The key has too many siblings, or too large ones, for one more. This and the following codes are for clients
+    (`base.reply_codes`), and need `LEVEL_0_17`."""
+    VALUE_TOO_LARGE = 31
+    COLLECTION_TOO_LARGE = 32
+    READ_TOO_LARGE = 33
+    COLLECTION_REPLACED = 34
+    CONTEXT_OUTDATED = 35
+    CURSOR_TOO_OLD = 36
+    PLAN_IN_PROGRESS = 37
+    MAY_BE_CUT_OFF = 38
+    NO_COPY_STORED = 39
+    """No disk has stored the write in time, not even that of its coordinator."""
 
 
 class CodedError(CallerError):
     """A `CallerError` whose `Failure` gets a code."""
 
-    def __init__(self, message: str, code: Code) -> None:
+    def __init__(self, message: str, code: Code | None = None) -> None:
         super().__init__(message)
-        self.code = code
+        self.failure_code = code
 
 
 def error_code(error: Exception) -> Code | None:
     if isinstance(error, Forbidden):
         return Code.FORBIDDEN
-    return error.code if isinstance(error, CodedError) else None
+    return error.failure_code if isinstance(error, CodedError) else None
 
 
 class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
@@ -89,6 +102,11 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
         """True if further retries cannot reveal whether the write was applied."""
         return self.code in (Code.UNTRACEABLE, Code.BUCKET_REPLACED)
 
+    @property
+    def needs_level_16(self) -> bool:
+        """True if a node of 0.16 could not decode the code."""
+        return self.code is not None and self.code >= Code.SIBLING_LIMIT
+
     def is_worth_retrying_within(self, left_ms: float) -> bool:
         """True if this failure was caused by replicas that are catching up, and `left_ms` is enough to try again."""
         return self.kind == "unavailable" and self.code is Code.CATCHING_UP and 0 < self.retry_after_ms < left_ms / 3
@@ -96,7 +114,8 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     def after(self, progress: str) -> Failure:
         """Return the failure of a request that had made `progress` before this step failed. Its outcome is unknown.
 
-        The step's code does not carry over: `KEY_HELD`, for example, would make the caller repeat the whole request.
+        Most codes do not carry over: `KEY_HELD`, for example, would make the caller repeat the whole request.
         """
-        code = Code.UNTRACEABLE if self.is_final else None
+        kept = self.code if self.code in (Code.COLLECTION_REPLACED, Code.SIBLING_LIMIT) else None
+        code = Code.UNTRACEABLE if self.is_final else kept
         return msgspec.structs.replace(self, kind="unknown", message=f"{progress}: {self.message}", code=code)

@@ -1,35 +1,67 @@
-"""Codes for the error replies that the command line branches on.
+"""The codes that clients get with an error, so that no program branches on its wording.
 
-An error reply has no field for a code, and the command line also talks to nodes of earlier releases. So each code is a
-fixed phrase within the reply. Released command lines look for the same phrases, which therefore must never change. The
-rest of a message can be reworded freely. Between nodes, failures carry a `base.failure.Code` instead.
+A Redis error ends with `; code=WORD`, an HTTP problem has the field `code`, and Python's exceptions have the attribute
+`code`. Within the cluster, a failure carries the `base.failure.Code` of the same name.
 """
 
 from __future__ import annotations
 
-from enum import Enum
+import re
+from enum import StrEnum
 from typing import Final
 
+from quorate.base.errors import QuorateError
+from quorate.base.failure import Code
+
 VALUE_TOO_LARGE_ADVICE: Final = "Split the value, or raise the setting value_bytes_max"
+_CODE_PATTERN: Final = re.compile(r"; code=([a-z-]+)(?=$|; taken=)")
 
 
-class ReplyCode(Enum):
-    """The code of an error reply. Its value is the fixed phrase. If a reply has several such phrases, the first in
-    this list counts.
-    """
+class ReplyCode(StrEnum):
+    """The word for each cause that a client may branch on. The words never change."""
 
-    COLLECTION_REPLACED = "this collection has expired, or clients have removed or replaced it"
-    RETRY_UNTRACEABLE = "an earlier attempt may have been done, and the key has changed too much since to tell"
-    COLLECTION_TOO_LARGE = "cannot be read, copied or renamed as one value"
-    READ_TOO_LARGE = "a command reads at most"
-    VALUE_TOO_LARGE = "a value has at most"
-    PLAN_IN_PROGRESS = "n, r and w cannot be changed while plan"
-    NOT_ADMIN = " is no admin"
-    UNKNOWN_COMMAND = "unknown command"
-    UNKNOWN_OPTION = "unknown option '"
-    WRONG_ARGUMENT_COUNT = "wrong number of arguments"
-    SNAPSHOT_USAGE = "KV.SNAPSHOT takes"
-    BACKUP_USAGE = "KV.BACKUP takes"
+    SIBLING_LIMIT = "sibling-limit"
+    VALUE_TOO_LARGE = "value-too-large"
+    COLLECTION_TOO_LARGE = "collection-too-large"
+    READ_TOO_LARGE = "read-too-large"
+    COLLECTION_REPLACED = "collection-replaced"
+    CONTEXT_OUTDATED = "context-outdated"
+    CURSOR_TOO_OLD = "cursor-too-old"
+    UNTRACEABLE = "untraceable"
+    NO_COPY_STORED = "no-copy-stored"
+    PLAN_IN_PROGRESS = "plan-in-progress"
+    MAY_BE_CUT_OFF = "may-be-cut-off"
+    NOT_ADMIN = "not-admin"
+    NOT_AN_INTEGER = "not-an-integer"
+    NOT_A_FLOAT = "not-a-float"
+    UNKNOWN_COMMAND = "unknown-command"
+
+
+_BY_FAILURE_CODE: Final = {Code[one.name]: one for one in ReplyCode if one.name in Code.__members__}
+_BY_REDIS_PHRASE: Final = {
+    "value is not an integer": ReplyCode.NOT_AN_INTEGER,
+    "value is not a valid float": ReplyCode.NOT_A_FLOAT,
+    "value is not a float": ReplyCode.NOT_A_FLOAT,
+    "unknown command": ReplyCode.UNKNOWN_COMMAND,
+}
+"""Errors whose text Redis defines. Its clients compare that text, so the reply cannot carry a code."""
+_BY_LEVEL_15_PHRASE: Final = {
+    "this collection has expired, or clients have removed or replaced it": ReplyCode.COLLECTION_REPLACED,
+    "an earlier attempt may have been done, and the key has changed too much since to tell": ReplyCode.UNTRACEABLE,
+    "this key already has": ReplyCode.SIBLING_LIMIT,
+    "this key's siblings would total": ReplyCode.SIBLING_LIMIT,
+    "a value has at most": ReplyCode.VALUE_TOO_LARGE,
+    "cannot be read, copied or renamed as one value": ReplyCode.COLLECTION_TOO_LARGE,
+    "a command reads at most": ReplyCode.READ_TOO_LARGE,
+    "could count twice; read the key again": ReplyCode.CONTEXT_OUTDATED,
+    "the cursor is too old": ReplyCode.CURSOR_TOO_OLD,
+    "n, r and w cannot be changed while plan": ReplyCode.PLAN_IN_PROGRESS,
+    "may only be cut off": ReplyCode.MAY_BE_CUT_OFF,
+    " is no admin": ReplyCode.NOT_ADMIN,
+}
+"""Nodes at feature level 15 send no codes, and clients of 0.16 look for these phrases. Until that level is gone, the
+messages must keep them."""
+_LEVEL_15_NO_COPY_STORED: Final = re.compile(r"only 0 of \d+ replicas")
 
 
 def describe_large_value(bytes_max: int, size: int) -> str:
@@ -37,7 +69,26 @@ def describe_large_value(bytes_max: int, size: int) -> str:
     return f"a value has at most {bytes_max} bytes; this one has {size}. {VALUE_TOO_LARGE_ADVICE}"
 
 
+def word_of(code: Code | None) -> str:
+    """Return the word that clients get for `code`, or nothing if it is internal."""
+    return "" if code is None else _BY_FAILURE_CODE.get(code, "")
+
+
+def word_in(message: str) -> str:
+    """Return the word for an error that came without a code, or nothing."""
+    if _LEVEL_15_NO_COPY_STORED.match(message):
+        return ReplyCode.NO_COPY_STORED
+    return next((code for phrase, code in (_BY_LEVEL_15_PHRASE | _BY_REDIS_PHRASE).items() if phrase in message), "")
+
+
+def split_code(reply: str) -> tuple[str, str]:
+    """Split the text of a Redis error into its message and the word of its code, which may be empty."""
+    if found := _CODE_PATTERN.search(reply):
+        return reply[: found.start()] + reply[found.end() :], found[1]
+    return reply, word_in(reply)
+
+
 def code_of(error: BaseException) -> ReplyCode | None:
-    """Return the code of the reply that `error` reports, or None if it has none."""
-    text = str(error)
-    return next((code for code in ReplyCode if code.value in text), None)
+    """Return the code of one of our exceptions or a Redis library's, if this version knows it."""
+    word = error.code if isinstance(error, QuorateError) and error.code else split_code(str(error))[1]
+    return next((code for code in ReplyCode if code == word), None)

@@ -20,9 +20,9 @@ from quorate.base.errors import (
     Overloaded,
     QuorateError,
     Unavailable,
-    is_sibling_limit,
 )
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.reply_codes import ReplyCode
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
 from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
 from quorate.client.asynchronous_locks import Lock
@@ -506,7 +506,7 @@ class Bucket(Generic[Written, Read]):
                         raise ConditionNotMet(_ALWAYS_CONFLICTED_ERROR, error.got) from None
                     await self._calls.sleep(pause_ms / 1000)
                 except CallerError as error:
-                    if merge is None or not is_sibling_limit(error):
+                    if merge is None or error.code != ReplyCode.SIBLING_LIMIT:
                         raise
                     pause_ms = time.pause_ms(monotonic() * 1000, got.context)
                     if not pause_ms:
@@ -558,7 +558,11 @@ class Bucket(Generic[Written, Read]):
                 await repeat()
                 return
             except OutcomeUnknown as error:
-                if merge is None or not is_sibling_limit(error) or not await self._make_room(key, ttl, time, merge):
+                if (
+                    merge is None
+                    or error.code != ReplyCode.SIBLING_LIMIT
+                    or not await self._make_room(key, ttl, time, merge)
+                ):
                     raise
 
     async def _make_room(

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.base.errors import CallerError, OutcomeUnknown, PeerError, QuorateError, WrongType
 from quorate.base.keyspace import slot_of_name
+from quorate.base.reply_codes import ReplyCode
 from quorate.client.calls import Calls
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.values import Codec, Merging, encode_value
@@ -113,13 +114,13 @@ class _TypedKey:
             try:
                 return await self._run_command(command, int)
             except CallerError as error:
-                if "value is not an integer" not in str(error) or abs(amount) >= _EXACT_FLOAT_MAX:
+                if error.code != ReplyCode.NOT_AN_INTEGER or abs(amount) >= _EXACT_FLOAT_MAX:
                     raise
         command = self._build_command(f"{verb}FLOAT", *field, _encode_number(amount), expects=bytes, safety=Safety.ONCE)
         try:
             return await self._run_command(command, _parse_number)
         except CallerError as error:
-            if not str(error).endswith(("not a valid float", "not a float")):
+            if error.code != ReplyCode.NOT_A_FLOAT:
                 raise
         raise WrongType(f"key {self._key!r}: {_NOT_A_NUMBER}")
 

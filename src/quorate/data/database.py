@@ -9,6 +9,7 @@ from typing import Any
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.reply_codes import describe_large_value
 from quorate.data.key_locks import KeyLocks
@@ -96,4 +97,4 @@ class Database:
     def check_value(self, value: bytes) -> None:
         """Raise `CallerError` if a string is too large."""
         if len(value) > self.value_bytes_max:
-            raise CallerError(describe_large_value(self.value_bytes_max, len(value)))
+            raise CodedError(describe_large_value(self.value_bytes_max, len(value)), Code.VALUE_TOO_LARGE)

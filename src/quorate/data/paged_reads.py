@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.errors import CallerError, StorageError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, CodedError, Failure
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session, raise_if_failure
@@ -36,7 +36,7 @@ T = TypeVar("T")
 _REWRITE_REMOVALS_MIN: Final = 256
 
 
-class TooLargeForOneValue(CallerError):
+class TooLargeForOneValue(CodedError):
     """Raised if a collection is too large to return as one value, and must be read in parts."""
 
 
@@ -95,7 +95,7 @@ async def read_in_parts(
         if len(span) > step:  # Check the total only if there are several parts. `read` limits a single part.
             size_bytes += size_of(part)
         if size_bytes > COLLECTION_READ_BYTES_MAX:
-            raise CallerError(READ_TOO_LARGE_ERROR)
+            raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
         found += part
     return found
 
@@ -146,7 +146,7 @@ async def for_each_chunk(session: Session, found: Members, take: Callable[[Eleme
         return
     size_bytes = await read_fetching_pages(session.store, lambda: found.shown.size_bytes)
     if size_bytes > COLLECTION_READ_BYTES_MAX:
-        raise CallerError(READ_TOO_LARGE_ERROR)
+        raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
     session.hold(size_bytes)
     step = found.chunk_members()
     for begin in range(0, len(found), step):
@@ -172,5 +172,5 @@ async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResul
     if found.collection is not None and found.collection.is_paged:
         paged = paged_in(found.collection.elements[0])
         if paged.count > ELEMENTS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
-            raise TooLargeForOneValue(TOO_LARGE_FOR_ONE_VALUE)
+            raise TooLargeForOneValue(TOO_LARGE_FOR_ONE_VALUE, Code.COLLECTION_TOO_LARGE)
     return await load_all_members(session, key, found)

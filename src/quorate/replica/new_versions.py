@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import key_hash
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import PutResult
@@ -287,7 +288,7 @@ class NodeVersions:
             if lacks_totals(record, seen):
                 raise CallerError(_TOO_MANY_COUNTERS_TEXT)
             if record is not None and misses_register_write(record, seen):
-                raise CallerError(_FORMAT_CHANGED_TEXT)
+                raise CodedError(_FORMAT_CHANGED_TEXT, Code.CONTEXT_OUTDATED)
             if record is not None and outgrows_log(record, seen):
                 raise CallerError(_HYPERLOGLOG_OUTGROWN)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)

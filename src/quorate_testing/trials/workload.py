@@ -23,6 +23,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.reply_codes import ReplyCode
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command
@@ -295,7 +296,7 @@ class Client:
             workload.count(f"{kind} unknown")
         except CallerError as error:
             # The only caller error that these clients can cause is too many siblings without a context.
-            assert "sibling" in str(error), error
+            assert error.code == ReplyCode.SIBLING_LIMIT, error
             workload.count(f"{kind} refused")
         except Unavailable:
             workload.count(f"{kind} not done")

@@ -46,7 +46,7 @@ def test_a_value_above_the_size_limit_is_discarded_as_it_arrives(piece: int) -> 
     finally:
         tracemalloc.stop()
     first, second, third = session.replies()
-    advice = "Split the value, or raise the setting value_bytes_max"
+    advice = "Split the value, or raise the setting value_bytes_max; code=value-too-large"
     assert str(first) == f"ERR a value has at most {VALUE_SIZE_LIMIT} bytes; this one has {4 * MIB}. {advice}"
     assert (
         str(second)

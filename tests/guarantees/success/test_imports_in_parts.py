@@ -108,7 +108,7 @@ def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str,
     for recreation in RECREATIONS:
         part = put_first_part(cluster, "b:k", members)[1]
         assert str(cluster.call(cluster.second, f"{recreation.replace('@', 'b:k')}; {part}")).endswith(
-            NOT_CONTINUED_ERROR
+            "; code=collection-replaced"
         )
         assert str(cluster.call(cluster.second, f"{part} RETRY")).startswith("UNKNOWN")
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]

@@ -20,5 +20,5 @@ def test_a_failure_after_some_progress_never_invites_a_repeat(code: Code) -> Non
     step = Failure("unavailable", "", [], 10, code=code)
     whole = step.after("one key was written")
     assert whole.kind == "unknown"
-    assert whole.code in (None, Code.UNTRACEABLE)
+    assert whole.code in (None, Code.UNTRACEABLE, Code.COLLECTION_REPLACED, Code.SIBLING_LIMIT)
     assert whole.is_final == step.is_final

@@ -36,7 +36,7 @@ def test_a_permission_error_names_the_command_and_the_missing_right(
                 {"members": [{"name": name, "client_address": node.address} for name in ("n1", "n2")], "owners": [1]}
             )
             return b"$%d\r\n%b\r\n" % (len(body), body.encode())
-        return b"-NOPERM user 'shop' is no admin, and '%b' with these arguments is for admins\r\n" % request[0].lower()
+        return b"-NOPERM '%b' is refused; code=not-admin\r\n" % request[0].lower()
 
     node = ScriptedNode(script)
     try:
@@ -45,4 +45,4 @@ def test_a_permission_error_names_the_command_and_the_missing_right(
         node.close()
     out, err = capfd.readouterr()
     shown = "backup create" if command == "backup" else command
-    assert (out, err) == ("", f"error: `quorate {shown}` needs admin rights, which user 'shop' does not have\n")
+    assert (out, err) == ("", f"error: `quorate {shown}` needs admin rights, which user 'default' does not have\n")

@@ -29,6 +29,8 @@ from quorate.api.logins import ANONYMOUS, Login, Outcome, Refusal
 from quorate.base import limits
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError
+from quorate.base.failure import error_code
+from quorate.base.reply_codes import word_of
 from quorate.data.rights import Need
 
 FAILURES_LOGGED_MAX: Final = 10
@@ -69,7 +71,8 @@ class Dispatcher:
                 self._log_failure(request, problem, request_id)
             response = problem_response(problem, request_id)
         except CallerError as error:
-            response = problem_response(Problem("bad-request", str(error)), request_id)
+            refusal = Problem("bad-request", str(error), code=word_of(error_code(error)))
+            response = problem_response(refusal, request_id)
         except ConnectionError:
             raise
         except Exception:

@@ -17,6 +17,7 @@ import msgspec
 
 from quorate.api.http.documents import SiblingDocument
 from quorate.base.failure import Code, Failure
+from quorate.base.reply_codes import word_in, word_of
 
 PROBLEM_TYPE: Final = "application/problem+json"
 TYPE_PREFIX: Final = "urn:quorate:problem:"
@@ -63,6 +64,8 @@ class ProblemDocument(msgspec.Struct, frozen=True, omit_defaults=True, rename={"
     """The request's id."""
     outcome: str = ""
     """`not done` if the request can never take effect, and `unknown` if a write may have been done."""
+    code: str = ""
+    """A fixed word for the cause, if it is more exact than `type`, such as `sibling-limit`."""
     missing: list[str] = []
     """Names of replicas that did not answer."""
     retry_after_ms: int = 0
@@ -104,6 +107,12 @@ class Problem(Exception):
 
 def problem_of_failure(failure: Failure, caller: str = "bad-request") -> Problem:
     """Translate a `Failure` of the store into a `Problem`. `caller` is the problem's kind if the caller is at fault."""
+    problem = _problem_of_kind(failure, caller)
+    problem.members["code"] = word_of(failure.code) or word_in(failure.message)
+    return problem
+
+
+def _problem_of_kind(failure: Failure, caller: str) -> Problem:
     missing = list(failure.missing)
     if failure.code is Code.BUCKET_FULL:
         return Problem("bucket-full", failure.message, outcome="not done")

@@ -158,5 +158,5 @@ class ClientState:
             return replies.caller_error(error)
         if denied is None:
             return b""
-        self.server.logins.audit.denied(account.name, self.address, denied[1])
-        return replies.error("NOPERM", denied[0])
+        self.server.logins.audit.denied(account.name, self.address, denied.action)
+        return replies.error("NOPERM", denied.message, denied.code)

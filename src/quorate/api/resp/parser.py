@@ -17,6 +17,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import (
     COMMAND_ARGUMENTS_MAX,
     COMMAND_BYTES_MAX,
@@ -58,7 +59,7 @@ class ProtocolError(CallerError):
     """The input is not valid RESP, or exceeds a limit of the protocol."""
 
 
-class CommandDropped(CallerError):
+class CommandDropped(CodedError):
     """A command was discarded as it arrived. The connection can continue with the next one."""
 
 
@@ -310,7 +311,7 @@ class RequestParser:
         # Always allow an argument as large as a context, because the limit for values may be lower than that.
         if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _RESTORE_COMMAND):
             return -1
-        self._refusal = ValueTooLarge(describe_large_value(self.value_bytes_max, size))
+        self._refusal = ValueTooLarge(describe_large_value(self.value_bytes_max, size), Code.VALUE_TOO_LARGE)
         if arguments and arguments[0].upper() in _TYPED_VALUE_COMMANDS:
             return -1
         self._unwanted_bytes = max(0, size - arrived)

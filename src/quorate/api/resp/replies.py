@@ -16,6 +16,7 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure, error_code
 from quorate.base.limits import COMMAND_BYTES_MAX, ERROR_REPLY_BYTES_MAX
+from quorate.base.reply_codes import word_of
 
 OK: Final = b"+OK\r\n"
 PONG: Final = b"+PONG\r\n"
@@ -157,10 +158,14 @@ def json(document: Any) -> bytes:
     return bulk(_json_encoder.encode(document))
 
 
-def error(code: str, message: str) -> bytes:
-    """Encode an error as a single line of bounded length, whatever user input the message quotes."""
+def error(code: str, message: str, word: str = "") -> bytes:
+    """Encode an error as a single line of bounded length, whatever user input the message quotes.
+
+    `word` names the cause more exactly than `code` (`base.reply_codes`).
+    """
     line = f"{code} {message}".encode(errors="replace").translate(_LINE_BREAKS_TO_SPACES)
-    return b"-%b\r\n" % line[:ERROR_REPLY_BYTES_MAX]
+    ending = f"; code={word}".encode() if word else b""
+    return b"-%b%b\r\n" % (line[: ERROR_REPLY_BYTES_MAX - len(ending)], ending)
 
 
 def quotable_text(name: bytes) -> str:
@@ -178,7 +183,8 @@ def _caller_error_prefix(code: Code | None) -> str:
 
 def caller_error(problem: Exception) -> bytes:
     """Encode the client's mistake as an `ERR`, `NOPERM`, `SIBLINGS` or `OOM` reply."""
-    return error(_caller_error_prefix(error_code(problem)), str(problem))
+    code = error_code(problem)
+    return error(_caller_error_prefix(code), str(problem), word_of(code))
 
 
 _WRONG_TYPE_REPLY: Final = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
@@ -187,20 +193,20 @@ _WRONG_TYPE_REPLY: Final = b"-WRONGTYPE Operation against a key holding the wron
 
 def failure(result: Failure) -> bytes:
     """Encode a failure. UNKNOWN means that the request may have been done, and all other codes that it was not."""
-    message = result.message
+    message, word = result.message, word_of(result.code)
     if result.missing:
         message = f"{message} (no answer from {', '.join(result.missing)})"
     match result.kind:
         case "caller":
-            return error(_caller_error_prefix(result.code), message)
+            return error(_caller_error_prefix(result.code), message, word)
         case "wrong type":
             return _WRONG_TYPE_REPLY
         case "unavailable" | "stale":
-            return error("UNAVAILABLE", message)
+            return error("UNAVAILABLE", message, word)
         case "overloaded":
             return error("OVERLOADED", f"retry-after-ms={result.retry_after_ms} {message}")
         case "unknown":
-            return _append_taken_elements(error("UNKNOWN", message), result.taken)
+            return _append_taken_elements(error("UNKNOWN", message, word), result.taken)
 
 
 def _append_taken_elements(line: bytes, taken: tuple[bytes, ...]) -> bytes:

@@ -12,7 +12,7 @@ A command is denied before it does anything, so the reply reveals nothing about 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.traffic.pipeline import READS
@@ -20,6 +20,7 @@ from quorate.api.resp.traits import Buckets
 from quorate.base import databases
 from quorate.base.errors import CallerError, Forbidden
 from quorate.base.keyspace import split_name
+from quorate.base.reply_codes import ReplyCode
 from quorate.data.rights import Need, require, require_flush
 from quorate.metadata.users import NOT_ADMIN_SUFFIX, Account
 
@@ -38,32 +39,39 @@ def is_known_allowed(account: Account, command: Command, arguments: list[bytes],
     return colon > 0 and allowed.get(name[:colon], False)
 
 
+class Denial(NamedTuple):
+    message: str
+    action: str
+    """What the audit log records."""
+    code: str = ""
+
+
 def check_rights(
     account: Account, command: Command, arguments: list[bytes], database: int, names: list[bytes]
-) -> tuple[str, str] | None:
-    """If a user who is not an admin may not run a command, return the error message and the action for the audit log.
+) -> Denial | None:
+    """If a user who is not an admin may not run a command, return why.
 
     `names` are the command's keys. Raises `CallerError` if the arguments are too malformed to name a bucket.
     """
     # All users share the node's cache of scripts, so a user without any rights may not use it.
     if command.group == "scripting" and not account.rights(False):
         text = f"user '{account.name}' has no right to any bucket, and scripts need one. An admin can grant it with "
-        return f"{text}`quorate user set`", command.name
+        return Denial(f"{text}`quorate user set`", command.name)
     if _is_flush(command, arguments):
         try:
             require_flush(account)
         except Forbidden as error:
-            return str(error), command.name
+            return Denial(str(error), command.name)
     for need, buckets in _required_rights(command, arguments, database, names):
         if need is Need.ADMIN or need is Need.ACTION:
             text = f"user '{account.name}'{NOT_ADMIN_SUFFIX}, and '{command.name}' with these arguments is for admins"
-            return text, command.name
+            return Denial(text, command.name, ReplyCode.NOT_ADMIN)
         for bucket in dict.fromkeys(buckets):
             try:
                 require(account, need, bucket)
             except Forbidden as error:
                 shown = bucket[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace")
-                return str(error), f"{command.name} {shown}".rstrip()
+                return Denial(str(error), f"{command.name} {shown}".rstrip())
     return None
 
 

@@ -14,11 +14,11 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from quorate.base.errors import QuorateError, Unavailable
+from quorate.base.reply_codes import ReplyCode
 from quorate.cli.connections.link import Link, PasswordRefused
 from quorate.interface.calls.call import AdminCall, R
 from quorate.interface.calls.members import ListMembers
 from quorate.interface.reports.documents import ClusterDocument, MembersDocument, TransfersDocument
-from quorate.metadata.plans.removal_advice import MAY_BE_CUT_OFF
 
 RECONNECT_TIMEOUT_S = 60.0
 """How long a command keeps polling the progress of a change while no node responds."""
@@ -45,7 +45,7 @@ class ClusterLink(Link):
             try:
                 return self.call(call)
             except Unavailable as error:
-                if MAY_BE_CUT_OFF in str(error):
+                if error.code == ReplyCode.MAY_BE_CUT_OFF:
                     raise  # Near members would say the same, and each far one would take a timeout.
                 problem = problem or error
                 self._try_next_node()

@@ -27,6 +27,7 @@ from quorate.base.errors import (
     PeerError,
     QuorateError,
     Unavailable,
+    with_code,
 )
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.members import Member
@@ -305,10 +306,9 @@ def node_options(function: F) -> F:
         except Forbidden as error:
             if code_of(error) is not ReplyCode.NOT_ADMIN:
                 raise
-            who = str(error).partition(ReplyCode.NOT_ADMIN.value)[0]
             # Name the command that the user typed, instead of the internal request in the node's error.
             name = click.get_current_context().command_path
-            raise Forbidden(f"`{name}` needs admin rights, which {who} does not have") from None
+            raise Forbidden(f"`{name}` needs admin rights, which user '{user or 'default'}' does not have") from None
 
     return cast(F, _node_options(command))
 
@@ -325,4 +325,4 @@ def reply_error(text: str) -> QuorateError:
     if failure.kind is FailureKind.OVERLOADED:
         message = f"{failure.message}; retry in {failure.retry_after_ms} ms"
         return Overloaded(message, failure.retry_after_ms)
-    return _ERRORS_BY_FAILURE_KIND[failure.kind](failure.message)
+    return with_code(_ERRORS_BY_FAILURE_KIND[failure.kind](failure.message), failure.code)

@@ -279,7 +279,7 @@ class Importer:
                 self._may_have_stored = True
                 if code_of(error) is ReplyCode.COLLECTION_REPLACED:
                     raise CallerError(NOT_CONTINUED_ERROR) from None
-                if code_of(error) is ReplyCode.RETRY_UNTRACEABLE:
+                if code_of(error) is ReplyCode.UNTRACEABLE:
                     return None
                 sent_ms = sent_ms or now_ms
                 raise

@@ -8,7 +8,6 @@ requests go to such a seed, which is called the gateway (see `routing`).
 
 from __future__ import annotations
 
-import re
 from collections.abc import Generator, Sequence
 from typing import Final
 
@@ -16,6 +15,7 @@ import msgspec
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, QuorateError, Unavailable
 from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
+from quorate.base.reply_codes import ReplyCode
 from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.commands import read_command, ring_command, ring_of_reply
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
@@ -24,7 +24,6 @@ from quorate.client.wire.ring_reply import Placement, databases_of_reply, groups
 _REFRESH_INTERVAL_MIN_MS: Final = 500
 """The shortest interval between two requests for the ring, however many failures suggest that it has changed."""
 _DECAY_CHECK_INTERVAL_MS: Final = 1_000
-_UNKNOWN_COMMAND_PATTERN = re.compile("unknown command", re.IGNORECASE)
 
 
 class HousekeepingSchedule:
@@ -126,7 +125,7 @@ def _ring_sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[No
 
 
 def _describe_failure(failure: AttemptFailure) -> str:
-    if failure.kind is FailureKind.MALFORMED or _UNKNOWN_COMMAND_PATTERN.search(failure.message):
+    if failure.kind is FailureKind.MALFORMED or failure.code == ReplyCode.UNKNOWN_COMMAND:
         return f"this is not the client port of a Quorate node ({failure.message})"
     if failure.cause is FailureKind.LOST:
         return f"{failure.message}. Check that the node is running, and that this is its client port, not its peer port"

@@ -36,6 +36,7 @@ from quorate.base.errors import (
     QuorateError,
     Unavailable,
     WrongType,
+    with_code,
 )
 from quorate.base.limits import ATTEMPTS_PER_ROUND_MAX, RETRY_TOKENS_MAX, RETRY_TOKENS_PER_CALL, RETRY_TOKENS_PER_S
 from quorate.client.policy.pauses import Pauses
@@ -102,6 +103,7 @@ class Operation(Generic[NodeT]):
         "_attempt_count",
         "_bucket",
         "_budget",
+        "_code",
         "_command",
         "_last_failure",
         "_needs_pause",
@@ -141,6 +143,8 @@ class Operation(Generic[NodeT]):
         """True if the next attempt is a retry, and costs a token."""
         self._tokens_spent = 0
         self._last_failure: AttemptFailure | None = None
+        self._code = ""
+        """The latest code of any attempt. A last attempt that the deadline has cut short has none."""
         self._needs_pause = False
         """True if an overloaded node has requested a pause that has not started yet."""
         self._tried_nodes: list[NodeT] = []
@@ -209,6 +213,7 @@ class Operation(Generic[NodeT]):
         if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
             self._reasons[node.address, failure.kind] = failure.message
         self._last_failure = failure
+        self._code = failure.code or self._code
         if failure.kind in _ERRORS_BY_PERMANENT_FAILURE:
             raise self._final_error()
         self._router.failed(node, failure, attempt_ms, now_ms)
@@ -234,6 +239,9 @@ class Operation(Generic[NodeT]):
 
     def _final_error(self) -> QuorateError:
         """Return the error that ends the call. It may differ from the error of the last attempt."""
+        return with_code(self._error_of_outcome(), self._code)
+
+    def _error_of_outcome(self) -> QuorateError:
         verb, failure = self._command.verb, self._last_failure
         addresses_by_reason: dict[str, dict[str, None]] = {}
         for (address, _), reason in self._reasons.items():

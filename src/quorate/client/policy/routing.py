@@ -40,6 +40,7 @@ from quorate.base.limits import (
     RECONNECT_DELAY_MIN_MS,
     SLOTS,
 )
+from quorate.base.reply_codes import ReplyCode
 from quorate.client.policy.regions import Regions, Schemes, decode_scheme
 from quorate.client.wire.protocol import NO_SLOT, SUSPECTS_NODE, AttemptFailure, Command, FailureKind, Safety
 from quorate.client.wire.ring_reply import Placement
@@ -57,11 +58,9 @@ _LEADER_SILENCE_MS: Final = 50
 """After this much silence, the next replica gets a leader's requests, so that it can take over."""
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """How many times the time limit of a probe doubles while a node keeps failing."""
-_NO_COPY_STORED: Final = "only 0 of "
-"""How a node's error begins if no disk has stored the write (`dynamo.quorum.put_decision.TOO_FEW_COPIES`). A node whose
-peers are silent reports its own copy."""
 _SLOW_DISKS_MS: Final = 10_000
-"""How long the disks count as slow after such an error. In that time, a silent node costs a write all its time."""
+"""How long the disks count as slow after a `NO_COPY_STORED` error. In that time, a silent node costs a write all its
+time. A node whose peers are silent sends no such error, because it has its own copy."""
 _DECAY_INTERVAL_MS: Final = 1_000
 """How often the latency estimate of an unused node is halved."""
 _LATENCY_SAMPLE_WEIGHT: Final = 1 / 16
@@ -475,7 +474,7 @@ class Router(Generic[NodeT]):
 
     def failed(self, node: Node, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> None:
         """Record a failed attempt: suspect `node` if it is to blame, or else count the wasted time as its latency."""
-        if failure.message.startswith(_NO_COPY_STORED):
+        if failure.code == ReplyCode.NO_COPY_STORED:
             self._slow_disks_until_ms = now_ms + _SLOW_DISKS_MS
         if failure.kind in SUSPECTS_NODE:
             node.avoid(now_ms)

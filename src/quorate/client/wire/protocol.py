@@ -13,6 +13,7 @@ from typing import Any, Final
 import hiredis
 
 from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS
+from quorate.base.reply_codes import split_code
 
 Reply = Any
 """A reply: bytes, int, list, None or `hiredis.ReplyError` from a node, or an `AttemptFailure` from the client."""
@@ -78,7 +79,7 @@ SUSPECTS_NODE: Final = (
 class AttemptFailure:
     """Describes how one attempt at one node has failed."""
 
-    __slots__ = ("cause", "kind", "message", "retry_after_ms")
+    __slots__ = ("cause", "code", "kind", "message", "retry_after_ms")
 
     def __init__(
         self, kind: FailureKind, message: str, retry_after_ms: int = 0, cause: FailureKind | None = None
@@ -88,6 +89,8 @@ class AttemptFailure:
         """Differs from `kind` if, for example, a command was `NOT_SENT` because its connection was `LOST`."""
         self.message = message
         self.retry_after_ms = retry_after_ms
+        self.code = ""
+        """The word with which the node has named the cause, if any (`base.reply_codes`)."""
 
 
 class Command:
@@ -289,6 +292,7 @@ def failure_of_error(text: str) -> AttemptFailure:
     if text == FULL:
         return AttemptFailure(FailureKind.NOT_SENT, "the node has reached its connection limit")
     prefix, _, message = text.partition(" ")
+    message, code = split_code(message)
     kind = _FAILURE_KINDS_BY_PREFIX.get(prefix)
     if kind is None:
         return AttemptFailure(FailureKind.MALFORMED, f"unexpected error '{text}'")
@@ -302,7 +306,9 @@ def failure_of_error(text: str) -> AttemptFailure:
         found = _RETRY_AFTER_PATTERN.search(message)
         retry_after_ms = int(found[1]) if found else 100
         return AttemptFailure(kind, _RETRY_AFTER_PATTERN.sub("", message) or "overloaded", retry_after_ms)
-    return AttemptFailure(kind, message)
+    failure = AttemptFailure(kind, message)
+    failure.code = code
+    return failure
 
 
 HTTP_PORT_ERROR: Final = "the reply is HTTP. Use the node's client port, which by default is its HTTP port minus 100"

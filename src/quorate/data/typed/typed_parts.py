@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, CodedError, Failure
 from quorate.base.keyspace import is_same_key
 from quorate.base.limits import MIB
 from quorate.data import paged_reads, slices
@@ -121,7 +121,9 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
     condition = only_if_continued(kind, _time_of_first_part(session, request.context or found.context, found))
     if not (is_retry and await _was_added(session, whole, changes)):
         if not has_enough:
-            raise Failed(OUTCOME_FORGOTTEN if is_retry else Failure("caller", NOT_CONTINUED_ERROR))
+            raise Failed(
+                OUTCOME_FORGOTTEN if is_retry else Failure("caller", NOT_CONTINUED_ERROR, code=Code.COLLECTION_REPLACED)
+            )
         is_checked = await _write_part(session, whole, (condition, *changes), is_retry)
         if is_register:
             return is_checked
@@ -131,9 +133,9 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
 def _time_of_first_part(session: Session, first: Context, found: GetResult) -> int:
     """Return the time of the first part. Raises `CallerError` if `first` belongs to another key or bucket epoch."""
     if first.key_hash != found.context.key_hash and session.workspace is None:
-        raise CallerError(
-            NOT_CONTINUED_ERROR if is_same_key(first.key_hash, found.context.key_hash) else FOREIGN_CONTEXT_ERROR
-        )
+        if is_same_key(first.key_hash, found.context.key_hash):
+            raise CodedError(NOT_CONTINUED_ERROR, Code.COLLECTION_REPLACED)
+        raise CallerError(FOREIGN_CONTEXT_ERROR)
     return first.time
 
 

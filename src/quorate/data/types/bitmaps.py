@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
-from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
@@ -103,7 +103,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     most = session.database.value_bytes_max
     if size > most:
         limit = f"a value has at most {8 * most} bits. {VALUE_TOO_LARGE_ADVICE}"
-        raise CallerError(f"bit offset is not an integer or out of range: {limit}")
+        raise CodedError(f"bit offset is not an integer or out of range: {limit}", Code.VALUE_TOO_LARGE)
     require_no_conflicts(session.store, [key], BITS_ERROR_PREFIX)
 
     async def change(inside: Session) -> list[int | None]:

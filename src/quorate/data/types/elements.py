@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Code, Failure
+from quorate.base.failure import Code, CodedError, Failure
 from quorate.base.limits import (
     CHANGES_MAX,
     COLLECTION_READ_BYTES_MAX,
@@ -204,7 +204,7 @@ async def random_members(
         await paged_reads.for_each_chunk(session, found, lambda part: everything.extend(values(part)))
         return everything
     if count > _RANDOM_MEMBERS_MAX:
-        raise CallerError(READ_TOO_LARGE_ERROR)
+        raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
     places = await slices.collect_in_steps(session, _random_indexes(seed, size, count))
     # Read in sorted order, so that each page is loaded only once.
     ordered: list[int] = await slices.sort_in_steps(
@@ -238,7 +238,7 @@ def make_sampler(session: Session) -> Callable[[Members, int], list[Elements]]:
             found[place] = members.slice(place, place + 1)
             size_bytes += layout.size_of(found[place])
             if size_bytes > COLLECTION_READ_BYTES_MAX:
-                raise CallerError(READ_TOO_LARGE_ERROR)
+                raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
         return [found[place] for place in places]
 
     return choose

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Code
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 from quorate.data.keys import Key, require_no_conflicts
@@ -227,7 +227,7 @@ async def set_range(session: Session, key: Key, offset: int, part: bytes) -> int
     end, most = offset + len(part), session.database.value_bytes_max
     if part and end > most:
         limit = f"a value has at most {most} bytes. {VALUE_TOO_LARGE_ADVICE}"
-        raise CallerError(f"string exceeds maximum allowed size (proto-max-bulk-len): {limit}")
+        raise CodedError(f"string exceeds maximum allowed size (proto-max-bulk-len): {limit}", Code.VALUE_TOO_LARGE)
     if part and session.coordinates_edits(key):
         return await _patch_at_coordinator(session, key, offset, part)
 

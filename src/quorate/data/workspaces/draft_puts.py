@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.data.keys import Key
@@ -79,7 +80,7 @@ def _assign_all_members(members: Members) -> Divided[list[Change]]:
 def _add_size_and_check(size_bytes: int, elements: Iterable[Element]) -> int:
     size_bytes += size_of(elements)
     if size_bytes > COLLECTION_READ_BYTES_MAX + ELEMENT_BYTES * ELEMENTS_MAX:
-        raise CallerError(READ_TOO_LARGE_ERROR)
+        raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
     return size_bytes
 
 

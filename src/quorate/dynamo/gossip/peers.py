@@ -178,11 +178,11 @@ class Peers:
         """True if this node's disk hangs. All peers then count as disconnected, through no fault of theirs."""
         return self._read_only_mode.has_cause(Cause.DISK_HUNG)
 
-    def failure(self, kind: FailureKind, message: str, missing: list[int]) -> Failure:
+    def failure(self, kind: FailureKind, message: str, missing: list[int], code: Code | None = None) -> Failure:
         """Build a `Failure` that lists the members in `missing` by name, unless this node is the cause."""
         if self.has_withdrawn:
             return Failure(kind, WITHDRAWN_ERROR)
-        return Failure(kind, message, self.names(sorted(missing)))
+        return Failure(kind, message, self.names(sorted(missing)), code=code)
 
     def too_few_replicas_failure(
         self, message: str, missing: list[int], lagging: Container[int], spare: int

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.base.errors import SIBLING_BYTES_PREFIX, CallerError, Overloaded, StorageError
-from quorate.base.failure import Failure, error_code
+from quorate.base.errors import CallerError, Overloaded, StorageError
+from quorate.base.failure import Code, CodedError, Failure, error_code
 from quorate.base.limits import RECORD_BYTES_MAX
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.operations import Operations
@@ -68,9 +68,10 @@ def limit_size(old: Record | None, body: bytes) -> None:
     A put that shrinks an oversized record is accepted. Otherwise clients could never merge its siblings.
     """
     if len(body) > RECORD_BYTES_MAX and (old is None or len(body) > len(encode_record(old))):
-        raise CallerError(
-            f"{SIBLING_BYTES_PREFIX} {len(body)} bytes, and the limit is {RECORD_BYTES_MAX}. Get the key, "
-            "merge its values, and put the result with that get's context"
+        raise CodedError(
+            f"this key's siblings would total {len(body)} bytes, and the limit is {RECORD_BYTES_MAX}. Get the key, "
+            "merge its values, and put the result with that get's context",
+            Code.SIBLING_LIMIT,
         )
 
 

@@ -16,7 +16,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.errors import SIBLING_COUNT_PREFIX, CallerError
+from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import PutResult
@@ -160,7 +161,8 @@ def limit_siblings(old: Record | None, new: Record) -> None:
     """Raise `CallerError` if a put would add a sibling to a key that has too many."""
     count = len(new.siblings)
     if count > SIBLINGS_MAX and (old is None or count > len(old.siblings)):
-        raise CallerError(
-            f"{SIBLING_COUNT_PREFIX} {count - 1} siblings, which is the limit. To replace them, put with the context "
-            "of a get, or without a context"
+        raise CodedError(
+            f"this key already has {count - 1} siblings, which is the limit. To replace them, put with the context "
+            "of a get, or without a context",
+            Code.SIBLING_LIMIT,
         )

@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, PROPERTIES, USE_DEFAULT, BucketTable, copies_for
 from quorate.dynamo.ring.schemes import Quorum
@@ -211,8 +212,9 @@ def check_during_conversion(present: ClusterMetadata, buckets: BucketTable) -> N
 
 
 def _plan_running_error(plan: str, more: str = "") -> CallerError:
-    return CallerError(
-        f"{more}{PLAN_RUNNING_TEXT} {plan} is in progress: wait until `quorate transfers` shows none, or abort it"
+    return CodedError(
+        f"{more}{PLAN_RUNNING_TEXT} {plan} is in progress: wait until `quorate transfers` shows none, or abort it",
+        Code.PLAN_IN_PROGRESS,
     )
 
 

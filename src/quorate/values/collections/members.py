@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
-from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.dynamo.requests import Collection
 from quorate.storage.element_types import Element, Elements, Paged
@@ -190,5 +190,5 @@ def bounded(rows: Iterator[Row]) -> Iterator[Row]:
     for row in rows:
         size_bytes += len(row[0]) + len(row[1])
         if size_bytes > COLLECTION_READ_BYTES_MAX:
-            raise CallerError(READ_TOO_LARGE_ERROR)
+            raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
         yield row

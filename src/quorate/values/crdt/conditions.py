@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from quorate.base.errors import CallerError, WrongType
+from quorate.base.errors import WrongType
+from quorate.base.failure import Code, CodedError
 from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.storage.element_types import Element, ElementValue
@@ -74,7 +75,7 @@ def _require_same_collection(buffer: EditBuffer, time: int) -> Outcome:
     """Check that the collection created at the HLC `time` still exists. Raises `CallerError` if it does not."""
     since = buffer.event.since
     if not buffer.visible_type or since > time or is_replaced_after(buffer.record, time):
-        raise CallerError(NOT_CONTINUED_ERROR)
+        raise CodedError(NOT_CONTINUED_ERROR, Code.COLLECTION_REPLACED)
     # Old records, and copies made by a transaction, have no creation time. Return None to show that the check was
     # not possible.
     return CONTINUED if since > UNKNOWN_CREATION_TIME else None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.numbers import number_of
 from quorate.base.reply_codes import describe_large_value
 from quorate.values.crdt.edit_buffer import EditBuffer
@@ -61,7 +61,7 @@ def patch_string(buffer: EditBuffer, change: Change) -> int:
     offset = len(old) if patch.offset < 0 else patch.offset
     size = max(len(old), offset + len(part))
     if size > patch.bytes_max:
-        raise CallerError(describe_large_value(patch.bytes_max, size))
+        raise CodedError(describe_large_value(patch.bytes_max, size), Code.VALUE_TOO_LARGE)
     value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
     since = _creation_time_after(buffer, value)
     _clear_for_edit(buffer, size)

@@ -11,6 +11,7 @@ import hiredis
 
 from quorate._platform import TrafficAges
 from quorate.api.resp.server import RespServer
+from quorate.base.reply_codes import ReplyCode, code_of
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.model.commands import Error
 from quorate_testing.sim.model.facts import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET
@@ -179,7 +180,7 @@ def to_model_reply(command: Words, reply: Any) -> object:
         code = str(reply).split()[0]
         if code in ("UNAVAILABLE", "OVERLOADED", "LATE"):
             return NOT_DONE
-        if "could count twice; read the key again" in str(reply) and code == "ERR":
+        if code_of(reply) is ReplyCode.CONTEXT_OUTDATED and code == "ERR":
             return NO_TOTALS
         return WRONG_BUCKET if "conflicts=none" in str(reply) and code == "ERR" else Error(code)
     if command[0] == "KV.RANGE":

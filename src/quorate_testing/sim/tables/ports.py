@@ -11,7 +11,7 @@ from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
 from quorate.api.dynamodb.retries import RetryDeduplicator
 from quorate.base import steps
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.data import feeds
 from quorate.data.database import Database
 from quorate.data.run_command import outcome_of
@@ -75,7 +75,7 @@ class TablePorts:
             try:
                 page = await feeds.changes(session, node, bucket, cursor, limit)
             except Failed as error:
-                if "too old" not in error.failure.message:  # This can happen after a node's clock has jumped.
+                if error.failure.code is not Code.CURSOR_TOO_OLD:  # This can happen after a node's clock has jumped.
                     raise
                 return FeedPage([], "", more=True)
             values = [(change.key, [one.value for one in change.result.siblings]) for change in page.changes]

@@ -21,6 +21,7 @@ from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, VALUE_SECURITY_HEADERS
 from quorate.api.http.problems import Problem
 from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
+from quorate.base.reply_codes import ReplyCode
 from quorate.data import paged_reads
 from quorate.data.session import Operation, Session
 from quorate.data.ttls import BUCKET, expiry_after
@@ -151,7 +152,7 @@ async def _add_to_any_number(
     try:
         return await _write_with_ttl(call, partial(add, amount))
     except Problem as problem:
-        if "value is not an integer" not in problem.detail or float(amount) != amount:
+        if problem.members.get("code") != ReplyCode.NOT_AN_INTEGER or float(amount) != amount:
             raise
     return await _write_with_ttl(call, partial(add, float(amount)))
 

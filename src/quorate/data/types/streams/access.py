@@ -9,7 +9,8 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final, TypeVar, overload
 
-from quorate.base.errors import CallerError, StorageError
+from quorate.base.errors import StorageError
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX
 from quorate.base.steps import Divided
 from quorate.data import paged_reads, slices
@@ -73,7 +74,7 @@ async def entries(
             return found
         size_bytes += sum([_ENTRY_OVERHEAD_BYTES + sum(map(len, fields)) for _, fields in part])
         if size_bytes > COLLECTION_READ_BYTES_MAX:
-            raise CallerError(READ_TOO_LARGE_ERROR)
+            raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
         first, last = (first, part[-1][0] - 1) if reverse else (part[-1][0] + 1, last)
         await session.pause()
 

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from msgspec import msgpack
 
 from quorate.base.errors import CallerError
+from quorate.base.failure import Code, CodedError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.storage.element_types import Element
@@ -163,7 +164,7 @@ class Stream:
                 return found
             first, size_bytes = found[-1][0] + 1, size_bytes + size_of(elements)
             if size_bytes > COLLECTION_READ_BYTES_MAX:
-                raise CallerError(READ_TOO_LARGE_ERROR)
+                raise CodedError(READ_TOO_LARGE_ERROR, Code.READ_TOO_LARGE)
             yield
 
     def first_ids(self, count: int) -> list[Id]:

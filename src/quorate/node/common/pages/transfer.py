@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import PeerError, StorageError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.limits import (
     COLLECTION_READ_BYTES_MAX,
     PAGE_FETCHES_MAX,
@@ -322,7 +322,7 @@ class PageTransfer(Component):
         if all(page in pages.fetched for page in ids):
             return None
         return (
-            Failure("caller", READ_TOO_LARGE_ERROR)
+            Failure("caller", READ_TOO_LARGE_ERROR, code=Code.READ_TOO_LARGE)
             if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX
             else _PAGES_MISSING_FAILURE
         )

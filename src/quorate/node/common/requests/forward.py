@@ -9,10 +9,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
+from quorate.dynamo.ring.view import ClusterView
 from quorate.net.messages import PeerMessage
 from quorate.node.common.parts.pressure import NodePressure
 from quorate.node.common.requests.inquiries import ForwardResults, extend_at_target
@@ -53,8 +56,9 @@ class RepeatById(RepeatPolicy):
 class Forwarder:
     """The reply callback of a forwarded request. It sends the result unless the forwarding node already has it."""
 
-    def __init__(self, send: Callable[[int, PeerMessage], bool], member: int, number: int) -> None:
+    def __init__(self, send: Callable[[int, PeerMessage], bool], view: ClusterView, member: int, number: int) -> None:
         self._send = send
+        self._view = view
         self.member = member
         self.number = number
         self.has_result = False
@@ -65,6 +69,8 @@ class Forwarder:
         if self.results is not None:
             self.results.running.pop((self.member, self.number), None)
         if not self.has_result:
+            if type(result) is Failure and result.needs_level_16 and self._view.level < LEVEL_0_17:
+                result = replace(result, code=None)
             reply = ForwardReply(self.number, result)
             self._send(self.member, reply)
             if self.results is not None:

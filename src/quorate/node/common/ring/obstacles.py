@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.members import Votes
 from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.gossip.answers import answers_until
@@ -54,7 +54,8 @@ async def wait_for_majority(node: NodeContext) -> Failure | None:
             away = [number for number in voters if number not in present]
             text = _with_advice(node, away, "so there is no majority")
             message = f"nothing was changed. {_format_members(node.view, away)}: not answering, {text}"
-            return Failure("unavailable", message, peers.names(away))
+            code = Code.MAY_BE_CUT_OFF if _cut_advice(node.view, away) else None
+            return Failure("unavailable", message, peers.names(away), code=code)
         await pause(ports, POLL_INTERVAL_MS)
 
 

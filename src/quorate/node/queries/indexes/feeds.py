@@ -17,7 +17,7 @@ from math import inf
 from typing import Final
 
 from quorate.base.errors import StorageError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
@@ -63,7 +63,7 @@ class Feeds(Component):
         answers = await Wait[Answers](lambda resume: self._ask_members(request, resume))
         if is_old and not all(one.has_all_deletes for one in answers.values() if one.status == Status.OK):
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
-            return Failure("caller", f"{text}. {START_AGAIN_ADVICE}")
+            return Failure("caller", f"{text}. {START_AGAIN_ADVICE}", code=Code.CURSOR_TOO_OLD)
         failure = coverage_failure(
             self._node, request.bucket, range(self._view.ring.partitions), answers, STILL_BUILDING_TEXT
         )
