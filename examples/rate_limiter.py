@@ -35,7 +35,7 @@ class RateLimiter:
         """Count a call, and return whether it is within the limit. Refused calls count too."""
         window, elapsed_s = divmod(self._clock(), self._window_s)
         current, previous = [f"limits:{{{user}}}:{number:.0f}" for number in (window, window - 1)]
-        pipeline = self._client.pipeline()
+        pipeline = self._client.pipeline(transaction=False)
         pipeline.incr(current)
         pipeline.expire(current, 2 * self._window_s)
         pipeline.get(previous)

@@ -20,7 +20,8 @@ class Software:
     program: str
     """The program's file name in `programs/`."""
     packages: str
-    """The packages to install. Python packages pin all their dependencies, and npm resolves them as of a fixed date."""
+    """The packages to install. Python packages pin all their dependencies, and npm resolves them as of a fixed date.
+    Ruby's are Debian's."""
     refused: dict[str, str] = field(default_factory=dict)
     """Tests that fail, with the error that they must show."""
 
@@ -133,6 +134,7 @@ TESTED_SOFTWARE = [
         "redis==8.2.1",
         {"test_lock": SET_NX, "test_watch": WATCH_REFUSAL},
     ),
+    Software("Rails' cache", "rails_cache.rb", "ruby-activesupport ruby-redis", {"test_unless_exist": SET_NX}),
     Software(
         "connect-redis",
         "connect_redis.mjs",

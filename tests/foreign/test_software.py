@@ -1,7 +1,7 @@
 """Software that expects Redis works with Quorate, unchanged and with its default settings.
 
 Each program in `programs/` does what a user of a library does. It runs in a process of its own, with the library's
-packages, against a node of a cluster.
+packages, against the nodes of a cluster.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from tests.foreign.installing import install_packages
 from tests.foreign.software import DJANGO_REDIS, TESTED_SOFTWARE, WITHOUT_CONFLICTS, Software
 from tests.support.processes.cluster import MakeCluster, run_cli
 from tests.support.processes.local_clusters import ports_of, three_nodes
+from tests.support.project.programs import require_programs, stop_for_missing
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -31,14 +32,19 @@ CASES = [
 ]
 
 
-def run_library_test(software: Software, test: str, port: str) -> subprocess.CompletedProcess[str]:
+def run_library_test(software: Software, test: str, ports: list[str]) -> subprocess.CompletedProcess[str]:
     if software.path.suffix == ".py":
         python = install_packages(software.packages, for_node=False) / "bin" / "python"
-        command = [python, "-I", HERE / "driver.py", software.path, test, port]
+        command = [python, "-I", HERE / "driver.py", software.path, test, *ports]
+    elif software.path.suffix == ".rb":
+        require_programs("ruby")
+        if subprocess.run(["ruby", "-ractive_support", "-rredis", "-e", ""], check=False).returncode:
+            stop_for_missing(f"not installed: {software.packages}")
+        command = ["ruby", software.path, test, *ports]
     else:
         # Node.js looks for modules beside the program.
         program = shutil.copy(software.path, install_packages(software.packages, for_node=True))
-        command = ["node", HERE / "driver.mjs", program, test, port]
+        command = ["node", HERE / "driver.mjs", program, test, *ports]
     return subprocess.run(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S, check=False
     )
@@ -52,19 +58,19 @@ def conflicts(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def port(conflicts: str) -> Iterator[str]:
-    """Start a cluster, and yield the port of one node."""
+def ports(conflicts: str) -> Iterator[list[str]]:
+    """Start a cluster, and yield the ports of its nodes."""
     with three_nodes() as cluster:
         done = run_cli("bucket", "set", "--defaults", f"conflicts={conflicts}", "--node", cluster.address)
         assert done.returncode == 0
-        yield str(ports_of(cluster)[0])
+        yield list(map(str, ports_of(cluster)))
 
 
 @pytest.mark.parametrize(("software", "test"), CASES)
 def test_each_library_passes_its_checks_or_gets_the_documented_error(
-    conflicts: str, port: str, software: Software, test: str
+    conflicts: str, ports: list[str], software: Software, test: str
 ) -> None:
-    done = run_library_test(software, test, port)
+    done = run_library_test(software, test, ports)
     refusal = software.refused.get(test)
     if refusal in WITHOUT_CONFLICTS and conflicts == "none":
         refusal = None

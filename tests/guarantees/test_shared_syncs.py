@@ -26,6 +26,7 @@ MIXES = [
     "SET $s % EX 100",
     "SET $s %; GET $s",
     "SET $s %; EXPIRE $s 100; GET $s",
+    "MSET $s % $to %",
     "PFADD $hll %",
     "ZADD $z GT % m",
     "HSET $h f %; HINCRBY $h f 1",

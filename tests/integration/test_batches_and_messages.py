@@ -25,8 +25,13 @@ def test_a_redis_py_pipeline_runs_as_a_transaction(shared_cluster: Cluster, prot
         keys = [f"batch{protocol}:{i}" for i in range(300)]
         began_s, pipeline = monotonic(), client.pipeline()
         for key in keys:
-            pipeline.set(key, key).expire(key, 100).get(key)
-        assert pipeline.execute() == [reply for key in keys for reply in (True, True, key.encode())]
+            pipeline.set(key, key).expire(key, 100)
+        assert pipeline.execute() == [True] * 2 * len(keys)
+        for key in keys:
+            pipeline.get(key)
+        assert pipeline.execute() == [key.encode() for key in keys]
+        with pytest.raises(ResponseError, match=r"pipeline\(transaction=False\)"):
+            client.pipeline().append(keys[0], "x").append(keys[1], "x").execute()
         ttl = client.ttl(keys[-1])
         assert 99 - (monotonic() - began_s) <= ttl <= 100
         with pytest.raises(ResponseError, match="'SWAPDB' is not supported"):

@@ -31,7 +31,7 @@ KNOWN_DIFFERENCES = [
         """,
         conditional=True,
     ),
-    Difference("`MULTI`, `MSET`"),
+    Difference("`MULTI`"),
     Difference(
         "`WATCH`, scripts, lists, streams, blocking commands, changes of bits",
         """

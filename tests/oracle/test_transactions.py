@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from random import Random
 from typing import Any
 
 import pytest
 
+from quorate.api.resp.commands import ALL_COMMANDS
+from quorate.api.resp.shapes.classify import Shape, ShapeFinder
+from quorate.base.errors import CallerError
 from tests.oracle.comparisons import (
     LIFETIME_MIN,
     Comparison,
@@ -52,10 +56,30 @@ def _is_same_reply(redis: Any, quorate: Any) -> bool:
     return in_any_order(redis, quorate)
 
 
-def random_transactions(random: Random) -> Episode:
+def needs_transaction(batch: list[list[bytes]]) -> bool:
+    """True if an always-writable bucket refuses the batch."""
+    finder = ShapeFinder(is_watched=False)
+    for place, arguments in enumerate(batch):
+        command = ALL_COMMANDS[arguments[0].upper()]
+        if command.arguments_min <= len(arguments) <= command.arguments_max:
+            with suppress(CallerError):  # An invalid command fits every shape.
+                finder.add(place, command, arguments, [(b"", name) for name in command.keys(arguments)], set())
+    return finder.shape() is Shape.NOT_ATOMIC
+
+
+def random_batch(random: Random, is_always_writable: bool) -> list[list[bytes]]:
+    batch: list[list[bytes]] = []
+    for _ in range(random.randrange(40 if is_always_writable else 8)):
+        arguments = random.choice(_DETERMINISTIC_LINES).draw(random)
+        if not (is_always_writable and needs_transaction([*batch, arguments])):
+            batch.append(arguments)
+    return batch
+
+
+def random_transactions(random: Random, is_always_writable: bool) -> Episode:
     steps: list[Step] = []
     for _ in range(TRANSACTIONS_PER_EPISODE):
-        batch = [random.choice(_DETERMINISTIC_LINES).draw(random) for _ in range(random.randrange(8))]
+        batch = random_batch(random, is_always_writable)
         batch[1:-1] = [one for one in batch[1:-1] if one[0].upper() not in _COMMANDS_ON_ALL_KEYS]
         if random.random() < 0.1:
             batch.append([random.choice([b"MULTI", b"UNWATCH", b"NONSENSE"])])
@@ -65,11 +89,13 @@ def random_transactions(random: Random) -> Episode:
     return Episode(steps, random.choice((2, 3)), random.choice((1, 10, 100)))
 
 
-@pytest.mark.parametrize("connect", ["siblings", "none", "as_redis"], indirect=True)
-def test_random_transactions_get_the_replies_of_redis(connect: Connect) -> None:
+@pytest.mark.parametrize(
+    ("connect", "is_always_writable"), [("siblings", True), ("none", False), ("as_redis", False)], indirect=["connect"]
+)
+def test_random_transactions_get_the_replies_of_redis(connect: Connect, is_always_writable: bool) -> None:
     compared: dict[bytes, Comparison] = {**COMPARED, b"EXEC": is_same_batch}
     for seed in range(EPISODE_COUNT):
-        mismatch = first_mismatch(random_transactions(Random(seed)), connect, compared)
+        mismatch = first_mismatch(random_transactions(Random(seed), is_always_writable), connect, compared)
         if mismatch is not None:
             shortest = shrink_episode(mismatch, lambda episode: first_mismatch(episode, connect, compared))
             pytest.fail(f"seed {seed}: {shortest}", pytrace=False)

@@ -45,7 +45,7 @@ _NOTES: Final = (
      "They [may need a majority](../build/types.md#commands-that-read-and-then-write) of the key's replicas."),
     ("`MULTI`, `EVAL`, `FCALL` and their variants",
      "They are [atomic on one key](../build/types.md#batches-on-one-key). Scripts on several keys are refused."),
-    ("Commands on several keys", "They are [not atomic](../build/types.md#commands-on-several-keys)."),
+    ("Commands on several keys", "They have [limits](../build/types.md#commands-on-several-keys)."),
 )  # fmt: skip
 
 

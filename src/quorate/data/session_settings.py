@@ -8,9 +8,10 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from quorate.base.admission.presence import ALWAYS_PRESENT, Presence
+from quorate.base.admission.turns import Turn
 from quorate.data.keys import Key
 from quorate.dynamo.versions.record import VersionVector
-from quorate.interface.local_reads import LocalReader
+from quorate.interface.local_reads import Reader
 from quorate.interface.store import MovedCopy
 
 
@@ -47,9 +48,12 @@ class Settings(Struct, frozen=True, kw_only=True):
     announces: bool = True
     """False if the session publishes no keyspace events, because other sessions have recorded its writes."""
 
+    turn: Turn | None = None
+    """Set if a multi-put must get its timestamp after those of earlier commands that are still running."""
+
     # Reads.
-    local_reader: LocalReader | None = None
-    """Set if the command only reads, and accepts old values from this region's copies."""
+    local_reader: Reader | None = None
+    """Set if the command only reads, and does so from copies: this region's, which may be old, or a snapshot's."""
     may_use_lease: bool = True
     """False if gets decide a transaction's outcome, and so must not rely on a leader's read lease."""
     reads_internally: bool = False

@@ -7,7 +7,11 @@ from typing import Protocol
 from quorate.dynamo.requests import GetReply, GetRequest
 
 
-class LocalReader(Protocol):
+class Reader(Protocol):
+    def get(self, request: GetRequest, reply: GetReply) -> None: ...
+
+
+class LocalReader(Reader, Protocol):
     """A front end gives this to each session whose client accepts old values (`node.consistent.local_reads`)."""
 
     def get(self, request: GetRequest, reply: GetReply) -> None:

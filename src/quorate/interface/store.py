@@ -29,6 +29,7 @@ from quorate.interface.feeds import FeedList, FeedRequest
 from quorate.interface.index_queries import EntriesPage, EntriesRequest, IndexesDocument
 from quorate.interface.local_reads import LocalReader
 from quorate.interface.merged_backups import Source
+from quorate.interface.multi_puts import MultiPuts as MultiPuts  # noqa: PLC0414
 from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
 from quorate.interface.quotas import QuotaState
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
@@ -213,6 +214,9 @@ class KeyStore(Protocol):
 
     @property
     def notifications(self) -> Notifications: ...
+
+    @property
+    def multi_puts(self) -> MultiPuts: ...
 
     @property
     def quotas(self) -> QuotaState: ...

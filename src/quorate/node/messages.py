@@ -17,6 +17,7 @@ from quorate.node.admin.history import messages as history
 from quorate.node.admin.reports import messages as reports
 from quorate.node.available.expiry import messages as expiry
 from quorate.node.available.leases import messages as leases
+from quorate.node.available.multi_puts import messages as multi_puts
 from quorate.node.common.buckets import messages as buckets
 from quorate.node.common.disks import messages as disks
 from quorate.node.common.introductions import messages as peers
@@ -55,6 +56,7 @@ CODEC: Final = Codec(
     links,
     listing,
     membership,
+    multi_puts,
     notifications,
     pages,
     peers,

@@ -37,6 +37,7 @@ from quorate.metadata.view import NodeView
 from quorate.node.available.expiry.operation import ExpiryOperation, ExpiryReply
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.path import MergingPath
+from quorate.node.available.multi_puts.service import MultiPutService
 from quorate.node.available.plain.operations import PlainOperations
 from quorate.node.available.plain.path import PlainPath
 from quorate.node.available.plain.replacing import PlainPut
@@ -71,6 +72,7 @@ class Router(NodeContext):
         super().__init__(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self.queues = KeyQueues(self.parts, self._serve_queued)
         self.leases = Leases(self)
+        self.multi_puts = MultiPutService(self)
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         operations, admission = PlainOperations(self), Admission(self, self.live_buckets, self.lone_writes)

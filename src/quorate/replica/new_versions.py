@@ -70,8 +70,14 @@ from quorate.values.versions.contexts import (
     time_of,
     without_unseen_rounds,
 )
-from quorate.values.versions.ended_entries import hash_of_dot, hash_of_operation, retry_time_entry
+from quorate.values.versions.ended_entries import hash_of_dot, hash_of_operation, retry_time_entry, shared_time_entry
 from quorate.values.versions.losers import is_loser, without_losers
+from quorate.values.versions.shared_times import (
+    has_shared_time,
+    latest_shared_time,
+    shared_time_in,
+    without_shared_time,
+)
 from quorate.values.versions.write_rules import HEALTHY, WriteRules
 
 _TOO_MANY_COUNTERS_TEXT: Final = (
@@ -124,6 +130,23 @@ def _earlier_outcome(record: Record, marker: int, request: PutRequest, name: int
         raise CallerError(ALREADY_REPLACED_ERROR)
     seen = None if request.context is None else without_unseen_rounds(record, request.context)
     return PreparedPut(result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False)
+
+
+def yielding_outcome(
+    key: bytes, found: PreviousRecord, shared_time: int, first: FirstRound | None
+) -> PreparedPut | None:
+    """Return the outcome of a put that yields to a later multi-put, or else None. It sends the record unchanged, so
+    that its reply rests on a quorum (`values.versions.shared_times`)."""
+    record = found.record
+    latest = latest_shared_time(record)
+    if first is not None:
+        own = decode_record(first.body).siblings[0]
+        shared_time = own.time if has_shared_time(own) else 0
+        latest = max(latest, shared_time_in(first.told.ended, first.told.time))
+    if record is None or not 0 < shared_time < latest:
+        return None
+    result = PutResult(Context({}, time_of(record), key_hash(key)), len(record.siblings))
+    return PreparedPut(result, encode_record(record), found.marker, NO_PREVIOUS, False)
 
 
 def _was_read_and_replaced(own: Sibling, here: Record, told: Context) -> bool:
@@ -219,6 +242,9 @@ class NodeVersions:
             if done is not None and (is_only_sibling(done, record) or not replaces_all):
                 return self._repeat_result(record, found.marker, done, request, name, replaces_all)
         draft = self._draft(key, request, ttl_ms, replaces_all)
+        if request.shared_time:
+            draft.ended = (shared_time_entry(request.shared_time),)
+            draft.time = request.shared_time if request.shared_time > time_of(record) else 0
         if seen is not None:
             if seen.unread and record is not None:
                 seen = limit_unread_to_fit(seen, record, len(request.value), self._clock.wall_ms(), rules)
@@ -347,8 +373,11 @@ class NodeVersions:
             # Give the put a later timestamp if a reported version could beat it. While the bucket's `conflicts` is
             # changing, always do so (`values.conversion_rules`).
             may_lose = event.time <= told.time or self._view.bucket_of(key).converting
-            if may_lose or not set(told.ended).issubset(event.ended) or resets:
-                event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
+            reported = (
+                told.ended if shared_time_in(told.ended, told.time) > own.time else without_shared_time(told.ended)
+            )
+            if may_lose or not set(reported).issubset(event.ended) or resets:
+                event = replace(event, operation=own.operation, ended=latest_of(event.ended + reported))
                 after = max(event.time, told.time, time_of(here))
                 event, marker = self._versions.renumber(event, marker, after, here.clock)
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)

@@ -85,6 +85,8 @@ class PutRequest(PlainPutRequest, frozen=True):
     """What the group's leader publishes if this put is done (`data.workspaces.publications`)."""
     batch: BatchStep | None = None
     """Set if the put is a request of a MULTI or script on one always-writable key."""
+    shared_time: Count = 0
+    """The timestamp of all puts of one MSET, DEL or MULTI (`values.versions.shared_times`). Needs `LEVEL_0_17`."""
 
 
 def may_grow(request: PutRequest) -> bool:

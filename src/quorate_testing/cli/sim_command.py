@@ -97,6 +97,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "tables",
             "limits",
             "leases",
+            "several-keys",
             "channels",
             "workers",
             "one-key",

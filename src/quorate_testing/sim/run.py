@@ -65,6 +65,7 @@ from quorate_testing.sim.one_fault.run import OneFaultSimulation
 from quorate_testing.sim.one_key.run import OneKeySimulation
 from quorate_testing.sim.peak.front_ends import start_idle_servers
 from quorate_testing.sim.peak.run import PeakSimulation
+from quorate_testing.sim.several_keys.run import SeveralKeysSimulation
 from quorate_testing.sim.storage.dispatcher import Keyspace
 from quorate_testing.sim.storage.verdict import RunChecker
 from quorate_testing.sim.storage.workload import Workload
@@ -527,6 +528,7 @@ AnySimulation = (
     | Phases[Any]
     | BucketSimulation
     | ChannelSimulation
+    | SeveralKeysSimulation
     | WorkerSimulation
     | OneFaultSimulation
     | PeakSimulation
@@ -539,6 +541,7 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "tables": TableSimulation,
     "limits": LimitSimulation,
     "leases": LeaseSimulation,
+    "several-keys": SeveralKeysSimulation,
     "channels": ChannelSimulation,
     "workers": WorkerSimulation,
     "one-key": OneKeySimulation,

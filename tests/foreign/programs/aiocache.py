@@ -1,5 +1,8 @@
 """aiocache: its cache, and the decorator of cached functions."""
 
+import asyncio
+
+import racing
 from aiocache import Cache, cached
 from aiocache.lock import OptimisticLock, RedLock
 
@@ -12,7 +15,7 @@ def setup(port):
 
 
 def connect(**options):
-    return Cache(Cache.REDIS, endpoint="127.0.0.1", port=PORT, **options)
+    return Cache(Cache.REDIS, endpoint="127.0.0.1", **{"port": PORT, **options})
 
 
 async def test_values():
@@ -95,3 +98,25 @@ async def test_lock():
             pass
         async with RedLock(cache, "report", lease=10):
             pass
+
+
+def test_racing_batches():
+    def race(port):
+        with asyncio.Runner() as runner:
+            cache = connect(port=port, timeout=30)
+            racing.check_batches(
+                port,
+                lambda entries: runner.run(cache.multi_set(list(entries.items()), ttl=60)),
+                lambda keys: runner.run(cache.raw("delete", *keys)),
+                lambda keys: runner.run(cache.multi_get(keys)),
+            )
+
+    racing.at_every_node(race)
+
+
+def test_racing_counters():
+    async def count(port):
+        async with connect(port=port, timeout=30) as cache:
+            return [await cache.increment("racing count") for _ in range(racing.TURNS)]
+
+    racing.check_counts(racing.at_every_node(lambda port: asyncio.run(count(port))))

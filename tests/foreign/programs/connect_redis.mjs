@@ -11,9 +11,13 @@ let store;
 let site;
 
 export async function setup(port) {
+  [store, site] = await startSite(port);
+}
+
+async function startSite(port) {
   const client = createClient({ url: `redis://127.0.0.1:${port}` });
   await client.connect();
-  store = new RedisStore({ client, prefix: "myapp:" });
+  const store = new RedisStore({ client, prefix: "myapp:" });
   const sessions = session({ store, resave: false, saveUninitialized: false, secret: "secret" });
   const server = createServer((request, response) =>
     sessions(request, response, () => {
@@ -23,13 +27,13 @@ export async function setup(port) {
     }),
   );
   await once(server.listen(0, "127.0.0.1"), "listening");
-  site = `http://127.0.0.1:${server.address().port}`;
+  return [store, `http://127.0.0.1:${server.address().port}`];
 }
 
 function openBrowser() {
   let cookie = "";
-  return async (path) => {
-    const response = await fetch(site + path, { headers: { cookie } });
+  return async (path, at = site) => {
+    const response = await fetch(at + path, { headers: { cookie } });
     cookie = response.headers.get("set-cookie")?.split(";")[0] ?? cookie;
     return response.text();
   };
@@ -54,4 +58,13 @@ export async function test_all_sessions() {
   assert.equal((await store.ids()).length, 2);
   await store.clear();
   assert.equal(await store.length(), 0);
+}
+
+export async function test_visitors_change_sites(ports) {
+  const sites = await Promise.all(ports.map(startSite));
+  const browse = async (first) => {
+    const visit = openBrowser();
+    for (let turn = 0; turn < 100; turn++) assert.equal(await visit("/", sites[(first + turn) % sites.length][1]), `${turn + 1}`);
+  };
+  await Promise.all(ports.map(browse));
 }

@@ -3,8 +3,10 @@
 import asyncio
 
 import django
+import racing
 from django.conf import settings
 from django.core.cache import cache
+from django.core.cache.backends.redis import RedisCache
 from django.http import HttpResponse
 from django.test import RequestFactory
 from django.views.decorators.cache import cache_page
@@ -17,6 +19,10 @@ def setup(port):
         CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": location}},
     )
     django.setup()
+
+
+def connect(port):
+    return RedisCache(f"redis://127.0.0.1:{port}", {})
 
 
 def test_values():
@@ -108,3 +114,21 @@ def test_add():
 def test_get_or_set():
     assert cache.get_or_set("computed", lambda: 42, timeout=60) == 42
     assert cache.get_or_set("computed", lambda: 43, timeout=60) == 42
+
+
+def test_racing_batches():
+    def race(port):
+        own = connect(port)
+        racing.check_batches(port, own.set_many, own.delete_many, lambda keys: list(map(own.get_many(keys).get, keys)))
+
+    racing.at_every_node(race)
+
+
+def test_racing_counters():
+    def count(port):
+        own = connect(port)
+        return [own.incr("racing count") for _ in range(racing.TURNS)]
+
+    cache.set("racing count", 0)
+    racing.check_counts(racing.at_every_node(count))
+    assert cache.get("racing count") == racing.TURNS * len(racing.PORTS)

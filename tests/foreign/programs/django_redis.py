@@ -1,8 +1,10 @@
 """django-redis: what it adds to Django's own cache."""
 
 import django
+import racing
 from django.conf import settings
 from django.core.cache import cache
+from django_redis.cache import RedisCache
 
 
 def setup(port):
@@ -17,6 +19,10 @@ def setup(port):
         }
     )
     django.setup()
+
+
+def connect(port):
+    return RedisCache(f"redis://127.0.0.1:{port}", {})
 
 
 def test_values():
@@ -104,3 +110,21 @@ def test_lock():
     with cache.lock("report", timeout=10):
         assert not cache.lock("report", timeout=10).acquire(blocking=False)
     assert cache.lock("report", timeout=10).acquire(blocking=False)
+
+
+def test_racing_batches():
+    def race(port):
+        own = connect(port)
+        racing.check_batches(port, own.set_many, own.delete_many, lambda keys: list(map(own.get_many(keys).get, keys)))
+
+    racing.at_every_node(race)
+
+
+def test_racing_counters():
+    def count(port):
+        own = connect(port)
+        return [own.incr("racing count") for _ in range(racing.TURNS)]
+
+    cache.set("racing count", 0)
+    racing.check_counts(racing.at_every_node(count))
+    assert cache.get("racing count") == racing.TURNS * len(racing.PORTS)

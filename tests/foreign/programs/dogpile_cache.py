@@ -1,5 +1,6 @@
 """dogpile.cache: a region with cached functions."""
 
+import racing
 from dogpile.cache import make_region
 from dogpile.cache.api import NO_VALUE
 
@@ -53,3 +54,11 @@ def test_distributed_lock():
     cache = region(distributed_lock=True, thread_local_lock=False, lock_timeout=10)
     assert cache.get_or_create("computed", lambda: 42) == 42
     assert cache.get_or_create("computed", lambda: 43) == 42
+
+
+def test_racing_batches():
+    def race(port):
+        cache = region(port=port, **({"redis_expiration_time": 120} if port == PORT else {}))
+        racing.check_batches(port, cache.set_multi, cache.delete_multi, cache.get_multi)
+
+    racing.at_every_node(race)

@@ -52,3 +52,18 @@ export async function test_clear() {
   assert.equal(await one.get("key"), undefined);
   assert.equal(await two.get("key"), 2);
 }
+
+export async function test_racing_batches(ports) {
+  const keys = [...Array(10).keys()].map((number) => `key ${number}`);
+  const race = async (port) => {
+    const keyv = new Keyv(new KeyvRedis(`redis://127.0.0.1:${port}`), { namespace: "racing" });
+    keyv.on("error", assert.ifError);
+    for (let turn = 0; turn < 100; turn++) {
+      if (turn % 5 === 4) await keyv.deleteMany(keys);
+      else await keyv.setMany(keys.map((key) => ({ key, value: `${port} ${turn}`, ttl: 60_000 })));
+      assert.equal(new Set(await keyv.getMany(keys)).size, 1);
+      assert.equal(new Set(await keyv.hasMany(keys)).size, 1);
+    }
+  };
+  await Promise.all(ports.map(race));
+}

@@ -36,3 +36,26 @@ export async function test_block() {
 export async function test_with_duration() {
   await useUp(new RateLimiterRedis({ storeClient, points: 3, duration: 60 }), "user");
 }
+
+async function checkRace(ports, options) {
+  const consume = async (port) => {
+    const limiter = new RateLimiterRedis({ storeClient: new Redis({ host: "127.0.0.1", port }), points: 200, ...options });
+    const counts = [];
+    for (let turn = 0; turn < 100; turn++) {
+      const result = await limiter.consume("user").catch((refusal) => refusal);
+      if (result instanceof Error) throw result;
+      counts.push(result.consumedPoints);
+    }
+    return counts;
+  };
+  const counts = (await Promise.all(ports.map(consume))).flat().sort((one, other) => one - other);
+  assert.deepEqual(counts, counts.map((_, place) => place + 1));
+}
+
+export async function test_racing_without_duration(ports) {
+  await checkRace(ports, { duration: 0, keyPrefix: "racing-forever" });
+}
+
+export async function test_racing_with_duration(ports) {
+  await checkRace(ports, { duration: 60, keyPrefix: "racing" });
+}

@@ -434,6 +434,15 @@ class FakeDurability:
         return True
 
 
+class NoMultiPuts:
+    """A fake store has one copy of each key, and needs no shared times."""
+
+    is_supported = False
+
+    def ended_before(self) -> dict[int, int]:
+        return {}
+
+
 class FakeStore:
     """An in-memory store for the tests of front ends. Its replies can be held back or made to fail."""
 
@@ -688,6 +697,7 @@ class FakeStore:
         reply(NOT_FAKED)
 
     serves = True
+    multi_puts = NoMultiPuts()
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> None:
         """Do nothing, as in a cluster with one region."""

@@ -306,7 +306,7 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
     result = await outcome_of(call, started(command.run, call, arguments))
     if isinstance(result, bytes):
         count_lookups(call, command, arguments)
-    return _counted_reply(call, command, result, started_ms)
+    return counted_reply(call, command, result, started_ms)
 
 
 def count_lookups(call: Call, command: Command, arguments: list[bytes]) -> None:
@@ -321,7 +321,7 @@ def execute_at_leader(call: Call, command: Command, arguments: list[bytes]) -> b
     """Like `execute`, where no command waits. The caller has checked the rights."""
     call.command = arguments
     started_ms = call.database.clock.monotonic_ms()
-    return _counted_reply(call, command, outcome_at_leader(call, command, arguments), started_ms)
+    return counted_reply(call, command, outcome_at_leader(call, command, arguments), started_ms)
 
 
 def outcome_at_leader(call: Call, command: Command, arguments: list[bytes]) -> bytes | Failure:
@@ -335,7 +335,7 @@ def outcome_at_leader(call: Call, command: Command, arguments: list[bytes]) -> b
     return result
 
 
-def _counted_reply(call: Call, command: Command, result: bytes | Failure, started_ms: float) -> bytes:
+def counted_reply(call: Call, command: Command, result: bytes | Failure, started_ms: float) -> bytes:
     if result is libraries.UNREADABLE:
         raise Failed(libraries.UNREADABLE)
     reply = encode_result(result)

@@ -16,6 +16,7 @@ from quorate.api.resp.scripting.scripts import Script
 from quorate.data.events import Events, EventsOf
 from quorate.data.keys import CONDITIONS_NEED, Key
 from quorate.data.rights import Need
+from quorate.data.transactions.overwrites import Step
 
 Handler = Callable[[Any, list[bytes]], None]
 """Runs a command. It gets the `RespConnection` and all arguments, starting with the name, after their count is checked.
@@ -74,6 +75,12 @@ class Traits(TypedDict, total=False):
     """True if a full bucket refuses the command as soon as it is queued, as Redis does."""
     check_in_multi: Callable[[list[bytes], int], None]
     """Given the arguments and the selected database, raises `CallerError` for a form that cannot be queued."""
+
+    # A MULTI on several always-writable keys (`shapes`).
+    overwrites: bool | ArgumentTest
+    """True if the command replaces or deletes whole keys, whatever they hold."""
+    overwrite_steps: Callable[[Any, list[bytes]], list[Step]]
+    """Given the `Call` and the arguments, returns the writes of such a command, or of one that changes a TTL."""
 
     # Order and route.
     queued_as: Callable[[list[bytes]], list[bytes]]

@@ -9,8 +9,8 @@ So it avoids locking its keys, and may lose every race. An MSET is then refused,
 their values. A read or DEL instead falls back to running key by key, as it does beyond `ISOLATED_KEYS_MAX`, because
 programs rely on these commands at any size.
 
-Every command runs key by key if one of its keys is in an always-writable bucket. If it then fails after its first
-write, its outcome is unknown.
+Always-writable keys have no transactions, and use `multi_puts` instead. If such a command fails after its first write,
+its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.admission.limit import ABANDONED
+from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.data.events import effects_of
+from quorate.data.events import DELETED, STRING_WRITTEN, effects_of
 from quorate.data.fan_out import for_each, get_each
 from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_accepted
 from quorate.data.rights import Need, require
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session, put_at_leader, raise_if_failure
+from quorate.data.transactions import multi_puts
 from quorate.data.transactions.at_leader import LeaderWorkspace
 from quorate.data.transactions.attempts import CONTENDED, Attempts
 from quorate.data.transactions.quotas import wait_for_room
@@ -47,6 +49,10 @@ _ABSENT_PRIMARY: Final = -1
 """The result of an attempt at a DEL whose first key, the primary, is absent. Committing would give that key a new
 version, and so wrongly abort a WATCH on it. The DEL runs as an ordinary transaction instead, which reads all its
 keys."""
+_BOTH_KINDS_OF_BUCKET: Final = (
+    "nothing was done: keys of conflicts=none buckets and of always-writable buckets cannot be set together. Send one "
+    "MSET for each kind of bucket"
+)
 _REREADS_MAX: Final = 3
 """How many times a large read may read all its keys again, to check for concurrent changes."""
 _SCATTERED_KEYS_MIN: Final = 16
@@ -66,10 +72,23 @@ async def read_all(session: Session, keys: Sequence[Key], take: OnKeyRead) -> No
             require(session.account, Need.READ, bucket)
         for key, found in zip(keys, raise_if_failure(session.workspace.get_all(keys)), strict=True):
             take(key, found)
-    elif not _needs_transaction(session, keys) or len(keys) > limits.ISOLATED_KEYS_MAX:
+    elif (
+        len(keys) < 2
+        or session.workspace is not None
+        or session.settings.local_reader is not None
+        or len(keys) > limits.ISOLATED_KEYS_MAX
+    ):
         await get_each(session, keys, take)
     else:
-        await _read_at_one_moment(session, keys, take)
+        consensus = _consensus_buckets(session, keys)
+        if registers := [key for key in keys if key[0] in consensus]:
+            await (_read_at_one_moment if len(registers) > 1 else get_each)(session, registers, take)
+        if len(registers) < len(keys):
+            await multi_puts.read_whole(session, [key for key in keys if key[0] not in consensus], take)
+
+
+def _consensus_buckets(session: Session, keys: Sequence[Key]) -> set[bytes]:
+    return {bucket for bucket in dict(keys) if session.store.bucket_properties(bucket).uses_consensus}
 
 
 async def _read_at_one_moment(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
@@ -146,31 +165,69 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     if isinstance(session.workspace, LeaderWorkspace):
         session.workspace.expect(keys)
         return sum([put_at_leader(session, write).outcomes == (1,) for write in writes])
-    if session.workspace is None and session.database.store.quotas.full and writes and writes[0].changes != DELETE:
-        await wait_for_room(session, keys)
-    is_large_delete = _is_large(keys) and writes[0].changes == DELETE
-    if not _needs_transaction(session, keys):
-        if len(keys) > 1 and not is_large_delete:
-            refuse_during_conversion(session.store, keys)
-    elif not is_large_delete:
+    if len(keys) < 2 or session.workspace is not None:
+        await _wait_for_room(session, writes)
+        return sum(await _write_each(session, writes))
+    if session.settings.turn is not None or not session.spans(keys):
+        existed_each = await write_together(session, writes)
+        for key, write, has_existed in zip(keys, writes, existed_each, strict=True):
+            if has_existed or not write.changes:
+                session.note(key, [DELETED if write.changes else STRING_WRITTEN])
+        return sum(existed_each)
+    await _wait_for_room(session, writes)
+    if not (_is_large(keys) and writes[0].changes == DELETE):
         session.database.check_key_count(len(keys))
         return await _write_in_transaction(session, writes)
-    elif _fits_a_commit(session, keys):
+    if _fits_a_commit(session, keys):
         existed = await outcome_of(session, _write_in_transaction(session, writes, _LARGE_DELETE_MS))
         if not isinstance(existed, Failure):
             return existed
         if existed.kind != "overloaded":
             raise Failed(existed)
-    if len(keys) > 1 and session.workspace is None:
-        require_accepted(session.store, writes)
+    require_accepted(session.store, writes)
+    return sum(await _write_each(session, writes))
 
+
+async def write_together(session: Session, writes: Sequence[PutRequest]) -> list[bool]:
+    """Run unconditional puts or `DELETE`s of distinct keys, some of which are always writable. Returns for each delete
+    whether its key existed. The caller announces the writes."""
+    keys = [(write.bucket, write.key) for write in writes]
+    consensus = _consensus_buckets(session, keys)
+    only_deletes = all(write.changes == DELETE for write in writes)
+    await _wait_for_room(session, writes)
+    if consensus and not only_deletes:
+        raise CallerError(_BOTH_KINDS_OF_BUCKET)
+    if not (only_deletes and _is_large(keys)):
+        refuse_during_conversion(session.store, keys)
+    require_accepted(session.store, writes)
+    settings = session.settings
+    session.adjust(announces=False)
+    try:
+        if not session.database.store.multi_puts.is_supported:
+            return await _write_each(session, writes)
+        if not consensus:
+            return await multi_puts.overwrite(session, writes)
+        # No command sets keys of both kinds, so each kind may order this delete in its own way.
+        available = iter(await multi_puts.overwrite(session, [one for one in writes if one.bucket not in consensus]))
+        registers = iter(await _write_each(session, [one for one in writes if one.bucket in consensus]))
+        return [next(registers if write.bucket in consensus else available) for write in writes]
+    finally:
+        session.settings = settings
+
+
+async def _wait_for_room(session: Session, writes: Sequence[PutRequest]) -> None:
+    if session.workspace is None and session.database.store.quotas.full:
+        await wait_for_room(session, [(write.bucket, write.key) for write in writes if write.changes != DELETE])
+
+
+async def _write_each(session: Session, writes: Sequence[PutRequest]) -> list[bool]:
     async def write_alone(write: PutRequest) -> bool:
         if session.gave_up():
             raise Failed(ABANDONED)
         session.hold(-len(write.value))  # The put accounts for the value's memory from here on.
         return (await session.put(write)).outcomes == (1,)
 
-    return sum(await for_each(session, writes, write_alone))
+    return await for_each(session, writes, write_alone)
 
 
 async def _write_in_transaction(session: Session, writes: Sequence[PutRequest], within_ms: int = 0) -> int:
@@ -222,12 +279,6 @@ async def _sort_busy_keys_last(session: Session, keys: list[Key]) -> None:
     await session.pause(_LARGE_RETRY_MS)
     busy = await _find_changed_keys(session, keys, seen, lambda *_: None)
     keys.sort(key=busy.__contains__)
-
-
-def _needs_transaction(session: Session, keys: Sequence[Key]) -> bool:
-    """True if the command must start a transaction for these keys. Inside a running transaction it need not, because
-    handling the keys one by one is already atomic there."""
-    return len(keys) > 1 and session.workspace is None and session.spans(keys)
 
 
 def _is_large(keys: Collection[Key]) -> bool:

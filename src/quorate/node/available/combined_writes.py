@@ -124,10 +124,10 @@ class CombinedWrites:
 
 
 def _may_combine(request: PutRequest) -> bool:
-    """True for the first attempt at an unconditional write of a whole key, without an id or a deadline."""
+    """True for the first attempt at an unconditional write of a whole key, without an id, a deadline or a time."""
     if request.context is not None or request.condition or request.forward_id or request.timeout_ms:
         return False
-    return may_repeat(request)
+    return may_repeat(request) and not request.shared_time
 
 
 def _kind_of(request: PutRequest) -> int:

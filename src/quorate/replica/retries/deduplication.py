@@ -39,8 +39,15 @@ from quorate.values.versions.attempts import (
     name_of_put,
     representatives,
 )
-from quorate.values.versions.ended_entries import LOSER, derived_in, hash_of_operation, is_time_entry
+from quorate.values.versions.ended_entries import (
+    LOSER,
+    derived_in,
+    hash_of_operation,
+    is_shared_time_entry,
+    is_time_entry,
+)
 from quorate.values.versions.retention import may_have_dropped
+from quorate.values.versions.shared_times import lists_writes
 
 LookUpEntries = Callable[[int], list[DeduplicationEntry]]
 """Returns the deduplication entries for an operation id of one key."""
@@ -51,7 +58,7 @@ _decode_head: Final = msgspec.msgpack.Decoder(RecordHead).decode
 
 def has_replaced_list(siblings: list[Sibling]) -> bool:
     for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
-        if sibling.ended:
+        if sibling.ended and lists_writes(sibling.ended):
             return True
     return False
 
@@ -84,7 +91,9 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     entries: list[DeduplicationEntry] = []
     for sibling in changed:
         added = filterfalse(known.__contains__, sibling.ended)
-        operations = [ids.get(entry, entry) for entry in added if not is_time_entry(entry)]
+        operations = [
+            ids.get(entry, entry) for entry in added if not (is_time_entry(entry) or is_shared_time_entry(entry))
+        ]
         if may_overflow:
             operations += _overflowing_replaced_ids(before, new, sibling)
         entries += [

@@ -12,17 +12,18 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from quorate.dynamo.versions.draft import Draft
-from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Record, Sibling, VersionVector
 from quorate.values.crdt.sums import with_observed_resets
 from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.expiry.late_extensions import strings_that_fit
 from quorate.values.plain.unread import strings_before, with_unread
 from quorate.values.versions.algebra import deleted_ids, ended_ids, seen_siblings, time_after_all
-from quorate.values.versions.attempts import without_old_retries
+from quorate.values.versions.attempts import latest_of, without_old_retries
 from quorate.values.versions.contexts import context_of, join_contexts, time_of, with_all_attempts
 from quorate.values.versions.ended_entries import retry_time_entry
 from quorate.values.versions.retention import is_long
+from quorate.values.versions.shared_times import lists_writes, without_old_shared_time, without_shared_time
 from quorate.values.versions.write_rules import HEALTHY, WriteRules
 
 
@@ -55,7 +56,7 @@ def prepare(
 
     Raises `CallerError` if the expired values that must stay do not fit.
     """
-    if seen is None and not is_retry and _leaves_nothing(record, draft):
+    if seen is None and not is_retry and _overwrite_simply(record, draft, now_ms):
         return None
     if seen is None:
         context = context_of(record)
@@ -76,7 +77,7 @@ def prepare(
     ended = context.ended
     if is_retry and draft.operation:
         ended = (*ended, retry_time_entry(now_ms), draft.operation)
-    draft.ended = ended_ids(replaced, ended)
+    draft.ended = _with_inherited(draft.ended, ended_ids(replaced, ended), now_ms, context.time)
     if rules is not HEALTHY and is_long(draft.ended):
         draft.ended = without_old_retries(draft.ended, now_ms, rules)
     if draft.kind == TOMBSTONE:
@@ -86,14 +87,27 @@ def prepare(
     return scope
 
 
-def _leaves_nothing(record: Record | None, draft: Draft) -> bool:
-    """True if `record` has no elements, and no operation ids that `draft` must inherit when it overwrites them."""
+def _with_inherited(own: tuple[int, ...], inherited: tuple[int, ...], now_ms: int, after: int) -> tuple[int, ...]:
+    """Return the `ended` list of a write that follows the time `after`. `own` is empty, or has its shared time."""
+    if own:
+        return latest_of(own + without_shared_time(inherited))
+    return without_old_shared_time(inherited, max(now_ms << LOGICAL_BITS, after)) if inherited else ()
+
+
+def _overwrite_simply(record: Record | None, draft: Draft, now_ms: int) -> bool:
+    """Complete `draft`, and return True, if `record` has no elements, and no operation ids that it must inherit."""
     if record is None:
         return True
+    if record.elements:
+        return False
     for sibling in record.siblings:
-        if sibling.ended or (draft.kind == TOMBSTONE and sibling.operation):
+        if draft.kind == TOMBSTONE and sibling.operation:
             return False
-    return not record.elements
+        if sibling.ended:
+            if lists_writes(sibling.ended) or len(record.siblings) > 1:
+                return False
+            draft.ended = draft.ended or _with_inherited((), sibling.ended, now_ms, sibling.time)
+    return True
 
 
 def keep_unseen(old: Record | None, new: Record, own: Sibling, scope: Scope, now_ms: int, rules: WriteRules) -> Record:

@@ -49,6 +49,7 @@ from quorate.values.versions.ended_entries import is_derived, is_forward_id, is_
 from quorate.values.versions.expiry_origins import with_latest_expiries
 from quorate.values.versions.losers import as_loser, has_loser, is_loser, without_loser_flag
 from quorate.values.versions.retention import is_long, may_have_dropped
+from quorate.values.versions.shared_times import without_old_shared_time
 
 
 def sync(left: Record, right: Record) -> Record:
@@ -139,6 +140,8 @@ def update(
     replaced = seen_siblings(record, seen)
     time = time_after_all(replaced, time)
     ended = ended_ids(replaced, (*context.ended, operation) if repeated and operation else context.ended)
+    if ended:
+        ended = without_old_shared_time(ended, time)
     deleted = deleted_ids(replaced) if kind == TOMBSTONE else ()
     counter = next_counter(record, seen, actor)
     write = Sibling(actor, counter, time, value, content_type, kind, expiry_ms, operation, ended, deleted)

@@ -41,10 +41,13 @@ from quorate.values.versions.ended_entries import (
     hash_of_operation,
     is_derived,
     is_operation_hash,
+    is_shared_time_entry,
     is_time_entry,
+    later_shared_time_entry,
 )
 from quorate.values.versions.losers import has_loser, is_loser, without_losers
-from quorate.values.versions.retention import entries_still_needed, is_long
+from quorate.values.versions.retention import SHORT_LIST_MAX, entries_still_needed, is_long
+from quorate.values.versions.shared_times import has_shared_time, shared_time_in
 from quorate.values.versions.write_rules import WriteRules
 
 
@@ -59,15 +62,20 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
 
     Clients' ids have priority over names (hashes), because a retry can arrive much later than a second round. Some
     entries record the time of a retry (`retention`). Only the latest of those stays, at the end of the list. A list
-    with such an entry may exceed its usual length to keep all clients' ids.
+    with such an entry may exceed its usual length to keep all clients' ids. Of the shared times, the latest stays, at
+    the start of the list.
     """
     entries = dict.fromkeys(ended)
     entries.pop(LOSER, None)
     latest_retry = 0
+    shared: tuple[int, ...] = ()
     names: list[int] = []
     for one in derived_in(entries):
         if is_time_entry(one):
             latest_retry = max(latest_retry, one)
+            del entries[one]
+        elif is_shared_time_entry(one):
+            shared = (later_shared_time_entry(shared[0], one) if shared else one,)
             del entries[one]
         else:
             names.append(one)
@@ -77,11 +85,11 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
         for one in [one for one in names if one not in spared][: len(entries) - ENDED_MAX]:
             del entries[one]
     if latest_retry:
-        return (*tuple(entries)[1 - ENDED_CEILING :], latest_retry)
+        return (*shared, *tuple(entries)[len(shared) + 1 - ENDED_CEILING :], latest_retry)
     if len(entries) > ENDED_MAX:
         for one in [one for one in entries if one not in spared][:-ENDED_MAX]:
             del entries[one]
-    return tuple(entries)
+    return shared + tuple(entries)[1 - SHORT_LIST_MAX :] if shared else tuple(entries)
 
 
 def with_needed_retries(sibling: Sibling, now_ms: int, rules: WriteRules) -> Sibling:
@@ -170,16 +178,30 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
     - Among attempts at one write, it is the attempt with the highest `expiry_rank`, then the highest dot.
     - For an ended operation, it is the sibling that has ended it.
     - For a sibling that has lost under last-write-wins, it is the winner.
+    - For the value of a multi-put, it is the tombstone of a later multi-put, if there is one (`shared_times`).
 
     Concurrent retries may have ended each other. To break such a cycle, later siblings are considered first, and an
     ended sibling cannot end its own representative. At least one sibling always represents itself.
     """
     standing = without_losers(siblings)
-    found = _compute_representatives(standing)
+    found = _with_later_deletes(_compute_representatives(standing))
     if len(standing) == len(siblings):
         return found
     shown = found[standing.index(winner(standing))]
     return [shown if is_loser(one) else found[standing.index(one)] for one in siblings]
+
+
+def _with_later_deletes(shown: list[Sibling]) -> list[Sibling]:
+    """A value normally survives a concurrent delete. But multi-puts must have the same order on all their keys."""
+    deleted_at = 0
+    latest: Sibling | None = None
+    for sibling in shown:
+        if sibling.kind == TOMBSTONE and (time := shared_time_in(sibling.ended, sibling.time)) > deleted_at:
+            deleted_at = time
+            latest = sibling
+    if latest is None:
+        return shown
+    return [latest if one.time < deleted_at and has_shared_time(one) else one for one in shown]
 
 
 def _compute_representatives(siblings: list[Sibling]) -> list[Sibling]:

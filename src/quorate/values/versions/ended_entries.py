@@ -1,5 +1,6 @@
 """Packs and recognises the entries of `Sibling.ended`. Each has 64 bits, and its prefix gives its meaning.
 
+0x7A11EC, 40 bits           the lowest bits of the latest multi-put's time (`shared_times`)
 0x7A11ED, 40 zero bits      the sibling has lost under last-write-wins (`losers`)
 0x7A11ED, 40 bits           the hash of a put's dot (`attempts`)
 0x7A11EE, 40 bits           the hash of an operation id
@@ -19,6 +20,8 @@ from quorate.dynamo.versions.record import Actor
 from quorate.dynamo.versions.version_vectors import end_of_block
 
 _HASH_BITS: Final = 40
+_HASH_MASK: Final = (1 << _HASH_BITS) - 1
+_SHARED_TIME_PREFIX: Final = 0x7A11EC
 _DOT_HASH_PREFIX: Final = 0x7A11ED
 _OPERATION_HASH_PREFIX: Final = 0x7A11EE
 _FORWARD_ID_PREFIX: Final = 0x7A11EF
@@ -28,6 +31,7 @@ _TIME_PREFIX: Final = 0x1E_847B_D5A7
 LOSER: Final = _DOT_HASH_PREFIX << _HASH_BITS
 """A sibling is a loser if this is the first entry of its `ended` list. The prefix is reserved, so no client's operation
 id equals it."""
+_SHARED_TIMES_START: Final = _SHARED_TIME_PREFIX << _HASH_BITS
 _HASHES_END: Final = _OPERATION_HASH_PREFIX + 1 << _HASH_BITS
 _TIMES_START: Final = _TIME_PREFIX << _MINUTE_BITS
 _TIMES_END: Final = _TIME_PREFIX + 1 << _MINUTE_BITS
@@ -51,13 +55,13 @@ def as_operation_hashes(names: list[int]) -> list[int]:
 
 
 def is_derived(operation: int) -> bool:
-    """True if this `ended` entry is a hash or a retry's time (`retention`), and False if it is a client's own id."""
-    return LOSER <= operation < _HASHES_END or _TIMES_START <= operation < _TIMES_END
+    """True if this `ended` entry is a hash or a time, and False if it is a client's own id."""
+    return _SHARED_TIMES_START <= operation < _HASHES_END or _TIMES_START <= operation < _TIMES_END
 
 
 def derived_in(entries: Iterable[int]) -> list[int]:
     """Return the `entries` that are not clients' ids. It calls no function for each, because a list may be long."""
-    return [one for one in entries if LOSER <= one < _HASHES_END or _TIMES_START <= one < _TIMES_END]
+    return [one for one in entries if _SHARED_TIMES_START <= one < _HASHES_END or _TIMES_START <= one < _TIMES_END]
 
 
 def is_operation_hash(name: int) -> bool:
@@ -87,3 +91,20 @@ def retry_time_entry(now_ms: int) -> int:
 
 def is_time_entry(entry: int) -> bool:
     return entry >> _MINUTE_BITS == _TIME_PREFIX
+
+
+def shared_time_entry(time: int) -> int:
+    return _SHARED_TIMES_START | time & _HASH_MASK
+
+
+def is_shared_time_entry(entry: int) -> bool:
+    return _SHARED_TIMES_START <= entry < LOSER
+
+
+def age_of_shared_time(entry: int, time: int) -> int:
+    """How much earlier than `time` the time in `entry` is. The entry's bits repeat after 4.7 hours."""
+    return (time - (entry & _HASH_MASK)) & _HASH_MASK
+
+
+def later_shared_time_entry(one: int, other: int) -> int:
+    return other if age_of_shared_time(one, other) <= _HASH_MASK // 2 else one

@@ -55,6 +55,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "tables",
         "limits",
         "leases",
+        "several-keys",
         "channels",
         "workers",
         "one-key",
@@ -66,7 +67,9 @@ class SimOptions(msgspec.Struct, frozen=True):
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
     (`bucket_generations`). `tables`: DynamoDB's API, indexes and change feeds (`tables`). `limits`: quotas and eviction
-    (`limits`). `leases`: reads at a leader that is cut off or paused (`leases`). `channels`: pub/sub while members
+    (`limits`). `leases`: reads at a leader that is cut off or paused (`leases`). `several-keys`: racing
+    overwrites and reads of several always-writable keys (`several_keys`).
+    `channels`: pub/sub while members
     change (`channels`). `workers`: databases on hosts whose workers join and leave (`workers`). `one-fault`: every
     reply equals a single Redis's, while one host at a time is faulty (`one_fault`). `spares`: the same, while
     faulty hosts are replaced automatically. `claims`: clients race for the same numbers, members and keys, under the

@@ -45,6 +45,7 @@ MUTANT_MODULES: Final = (
     "tables",
     "limits",
     "leases",
+    "several_keys",
     "one_fault",
     "one_key",
     "replacement",

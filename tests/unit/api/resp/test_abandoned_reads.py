@@ -53,9 +53,14 @@ class SlowListings(Clients):
 
 
 @pytest.mark.parametrize(
-    "defaults", [(), (BucketProperties(n=1, r=1, w=1),)], ids=["conflicts=none", "always writable"]
+    ("defaults", "commands"),
+    [
+        ((), ["KEYS *x", "KEYS *y", "SET a 1"]),
+        ((), ["MULTI", "KEYS *x", "SET a 1", "EXEC"]),
+        ((BucketProperties(n=1, r=1, w=1),), ["KEYS *x", "KEYS *y", "SET a 1"]),
+    ],
+    ids=["conflicts=none", "in MULTI", "always writable"],
 )
-@pytest.mark.parametrize("commands", [["KEYS *x", "KEYS *y", "SET a 1"], ["MULTI", "KEYS *x", "SET a 1", "EXEC"]])
 def test_the_reads_of_a_client_that_has_left_stop_and_its_writes_run(monkeypatch, defaults, commands):
     node = SlowListings(monkeypatch, *defaults)
     client = node.start(*commands)

@@ -71,6 +71,8 @@ def test_no_command_of_a_refused_multi_is_applied(client):
     ],
 )
 def test_a_read_only_bucket_refuses_a_multi_that_writes_it(client, line, is_refused):
+    client.call("KV.BUCKET", "carts", "conflicts=none")
+    client.call("KV.BUCKET", "stock", "conflicts=none")
     client.call("KV.BUCKET", "stock", "read_only=true")
     *_, result = client.together(("MULTI",), ("INCR", "carts:n"), tuple(line.split()), ("EXEC",))
     assert str(result).startswith("EXECABORT") == is_refused
@@ -81,7 +83,7 @@ def test_a_read_only_bucket_refuses_a_multi_that_writes_it(client, line, is_refu
 def mixed(client):
     """A client with keys in an always-writable bucket (`aw`) and in a `conflicts=none` bucket (`cn`)."""
     client.call("KV.BUCKET", "cn", "conflicts=none")
-    client.together(("SADD", "aw:ids", 1), ("RPUSH", "cn:ids", 1), ("MSET", "cn:o:1", "c", "aw:o:1", "a", "o_1", "d"))
+    client.together(("SADD", "aw:ids", 1), ("RPUSH", "cn:ids", 1), ("SET", "cn:o:1", "c"), ("SET", "aw:o:1", "a"))
     return client
 
 
@@ -97,26 +99,19 @@ def test_a_multi_that_restores_an_ordered_type_into_an_always_writable_bucket_is
     assert mixed.call("EXISTS", "aw:ids") == 1
 
 
-def test_a_multi_is_refused_if_its_sort_would_run_out_of_order(mixed):
-    sort = "SORT aw:ids BY nosort GET cn:o:*"
-    assert "nothing was done" in run_in_multi(mixed, "SET cn:o:1 new", sort, "DEL cn:o:1")
-    assert run_in_multi(mixed, sort, "DEL cn:o:1", "DEL cn:o:2") == [[b"c"], 1, 0]
-
-
-def test_a_sort_in_multi_sees_an_earlier_write_that_runs_outside_the_transaction(mixed):
-    assert run_in_multi(mixed, "MSET cn:o:1 new aw:k v", "SORT cn:ids GET cn:o:*", "DEL cn:k") == [b"OK", [b"new"], 0]
-
-
-@pytest.mark.parametrize(("sort", "value"), [("SORT cn:ids GET aw:o:*", b"a"), ("SORT_RO cn:ids GET o_*", b"d")])
-def test_a_sort_that_reads_an_always_writable_bucket_does_not_fail_the_transaction(mixed, sort, value):
-    assert run_in_multi(mixed, "DECRBY aw:n 5", sort, "RPUSH cn:q x", "RPUSH cn:q y") == [-5, [value], 1, 2]
+@pytest.mark.parametrize(
+    "sort", ["SORT aw:ids BY nosort GET cn:o:*", "SORT cn:ids GET aw:o:*", "SORT_RO cn:ids GET o_*"]
+)
+def test_a_transaction_is_refused_if_its_sort_reads_an_always_writable_bucket(mixed, sort):
+    assert run_in_multi(mixed, "SET cn:o:1 new", sort).startswith("EXECABORT")
+    assert mixed.call("GET", "cn:o:1") == b"c"
 
 
 def test_a_sort_in_a_transaction_cannot_look_up_always_writable_keys():
     client = Clients().client()
     client.call("KV.BUCKET", "aw", "conflicts=siblings", "n=1", "r=1", "w=1")
     client.call("RPUSH", "ids", "aw:1")
-    debit, refusal, pushed = run_in_multi(client, "DECRBY aw:n 5", "SORT ids BY nosort GET *->name", "RPUSH q x")
+    debit, refusal, pushed = run_in_multi(client, "DECRBY n 5", "SORT ids BY nosort GET *->name", "RPUSH q x")
     assert (debit, pushed) == (-5, 1) and "conflicts=none" in refusal
     script = "redis.call('DEL', 'q') return redis.call('SORT', 'ids', 'BY', 'nosort', 'GET', '*->name')"
     assert "conflicts=none" in client.call("EVAL", script, 0)

@@ -103,10 +103,10 @@ def test_a_copy_to_a_conflicts_none_database_runs_inside_the_transaction() -> No
     assert client.call("MGET", "redis-db-1:loose:y", "redis-db-1:loose:z") == [b"1", b"2"]
 
 
-def test_a_copy_to_an_always_writable_database_runs_after_the_transaction() -> None:
+def test_a_copy_to_an_always_writable_database_aborts_the_transaction() -> None:
     client = with_an_always_writable_bucket(b"redis-db-1")
-    assert client.multi([("INCR", "b:x"), ("INCR", "b:x"), ("COPY", "b:x", "b:y", "DB", 1)]) == [1, 2, 1]
-    assert client.call("GET", "redis-db-1:b:y") == b"2"
+    assert str(client.multi([("INCR", "b:x"), ("COPY", "b:x", "b:y", "DB", 1)])).startswith("EXECABORT")
+    assert client.call("EXISTS", "b:x", "redis-db-1:b:y") == 0
 
 
 def test_later_pipelined_commands_wait_for_a_copy_to_another_database() -> None:

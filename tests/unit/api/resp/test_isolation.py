@@ -180,9 +180,7 @@ def test_an_unready_node_replies_unavailable_rather_than_blaming_the_bucket(
 
 
 @pytest.mark.parametrize("middle", [("KEYS", "*"), ("SCAN", 0), ("FLUSHDB",), ("KV.GET", "k"), ("KV.PUT", "k", 2)])
-@pytest.mark.parametrize("around", [("SET", "k", 1), ("EVAL", "return 1", 0)])
-def test_a_multi_on_always_writable_keys_is_never_refused(middle: tuple[Any, ...], around: tuple[Any, ...]) -> None:
+def test_a_multi_on_always_writable_keys_is_refused_if_a_command_cannot_join_it(middle: tuple[Any, ...]) -> None:
     client = Clients(3, BucketProperties()).client()
-    expected = client.call(*around)
-    first, _, last, value = client.together(("MULTI",), around, middle, around, ("GET", "other"), ("EXEC",))[-1]
-    assert (first, last, value) == (expected, expected, None)
+    refusal = client.together(("MULTI",), ("SET", "k", 1), middle, ("SET", "other", 1), ("EXEC",))[-1]
+    assert refusal.startswith("EXECABORT") and client.call("EXISTS", "k", "other") == 0

@@ -64,7 +64,7 @@ def revoke_before_exec(session: Session, words: Words) -> Any:
     if queued != b"QUEUED":
         return None
     session.server.logins.renew({"anna": SHOP_USER})
-    return send_commands(session, ("SET", "carts:ok", 1), ("EXEC",))[-1][0]
+    return send_commands(session, ("PING",), ("EXEC",))[-1][0]
 
 
 def behind_a_blocked_pop(session: Session, words: Words) -> Any:

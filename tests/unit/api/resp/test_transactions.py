@@ -28,9 +28,9 @@ def test_exec_runs_the_queued_commands_and_returns_their_replies_as_an_array() -
     assert session.call("MULTI") == b"OK"
     assert session.call("SET", "k", "v") == b"QUEUED"
     assert session.call("get", "k") == b"QUEUED"
-    assert session.call("MGET", "k", "absent") == b"QUEUED"
+    assert session.call("MGET", "k", "k") == b"QUEUED"
     assert session.store.requests == []
-    assert session.call("EXEC") == [b"OK", b"v", [b"v", None]]
+    assert session.call("EXEC") == [b"OK", b"v", [b"v", b"v"]]
     assert session.call("GET", "k") == b"v"
 
 
@@ -96,7 +96,7 @@ def test_commands_on_a_key_run_in_order_and_later_commands_wait_for_exec() -> No
     assert found.endswith(b"+OK\r\n:1\r\n+OK\r\n$1\r\n2\r\n+OK\r\n$1\r\n3\r\n")
 
 
-def test_a_long_transaction_has_no_more_requests_in_flight_than_a_pipeline() -> None:
+def test_a_long_transaction_has_no_more_requests_in_flight_than_an_mset() -> None:
     session = Session()
     session.store.mode = "held"
     count = 5 * limits.PIPELINE_REQUESTS_MAX
@@ -107,7 +107,7 @@ def test_a_long_transaction_has_no_more_requests_in_flight_than_a_pipeline() -> 
         most = max(most, len(session.store.held))
         session.store.release()
         session.scheduler.run()
-    assert most == limits.PIPELINE_REQUESTS_MAX
+    assert most == limits.FAN_OUT_REQUESTS_MAX
     assert session.replies()[-2:] == [[b"OK"] * count, b"PONG"]
 
 

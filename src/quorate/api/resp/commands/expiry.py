@@ -18,9 +18,11 @@ from quorate.api.resp.traits import has_option, only_if
 from quorate.base.errors import CallerError
 from quorate.data.events import writes
 from quorate.data.session import Operation
+from quorate.data.transactions.overwrites import Step
 from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
 from quorate.data.types import expiry, strings
 from quorate.data.workspaces.operations import then
+from quorate.interface.store import ExpiryRequest
 from quorate.values.elements.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 
 _GROUP: Final = "generic"
@@ -73,16 +75,29 @@ async def show_ttl(call: Call, arguments: list[bytes], shown: Callable[[int, int
     return replies.integer(_TTL_OF_PERSISTENT_KEY if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
 
 
-def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
+def _parse_expiry(call: Call, arguments: list[bytes], unit_ms: int, absolute: bool) -> int:
     most = INTEGER_MAX // unit_ms
+    amount = parse_integer(arguments[2], "the TTL", -most, most, beyond=invalid_ttl_message(arguments[0]))
+    expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
+    if expiry_ms > INTEGER_MAX:
+        raise CallerError(invalid_ttl_message(arguments[0]))
+    return expiry_ms
 
+
+def _steps_of_expire(unit_ms: int, absolute: bool, call: Call, arguments: list[bytes]) -> list[Step]:
+    _parse_expire_conditions(arguments[3:])  # Valid ones have aborted the MULTI.
+    return [ExpiryRequest(*call.key(arguments[1]), max(1, _parse_expiry(call, arguments, unit_ms, absolute)))]
+
+
+def _steps_of_persist(call: Call, arguments: list[bytes]) -> list[Step]:
+    return [ExpiryRequest(*call.key(arguments[1]), NEVER)]
+
+
+def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
     def run(call: Call, arguments: list[bytes]) -> Operation[bytes]:
         key = call.key(arguments[1])
         conditions = _parse_expire_conditions(arguments[3:]) if len(arguments) > 3 else 0
-        amount = parse_integer(arguments[2], "the TTL", -most, most, beyond=invalid_ttl_message(arguments[0]))
-        expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
-        if expiry_ms > INTEGER_MAX:
-            raise CallerError(invalid_ttl_message(arguments[0]))
+        expiry_ms = _parse_expiry(call, arguments, unit_ms, absolute)
         return then(expiry.expire_at(call, key, expiry_ms, conditions), replies.integer)
 
     return run
@@ -143,6 +158,7 @@ COMMANDS = [
         events=writes("g", b"expire"),
         is_one_put=True,
         joins_batches=True,
+        overwrite_steps=partial(_steps_of_expire, 1000, False),
         example="$s 9",
     ),
     on_key(
@@ -157,6 +173,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        overwrite_steps=partial(_steps_of_expire, 1, False),
         example="$s 9",
     ),
     on_key(
@@ -170,6 +187,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        overwrite_steps=partial(_steps_of_expire, 1000, True),
         example="$s 1",
     ),
     on_key(
@@ -183,6 +201,7 @@ COMMANDS = [
         consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
+        overwrite_steps=partial(_steps_of_expire, 1, True),
         example="$s 1",
     ),
     on_key(
@@ -196,6 +215,7 @@ COMMANDS = [
         events=writes("g", b"persist"),
         is_one_put=True,
         joins_batches=True,
+        overwrite_steps=_steps_of_persist,
         example="$s",
     ),
     on_key(

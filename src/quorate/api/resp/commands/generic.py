@@ -17,6 +17,7 @@ from quorate.base.keyspace import split_name
 from quorate.data.events import RENAMES, stores, writes
 from quorate.data.keys import CONDITIONS_NEED, Key
 from quorate.data.session import Operation
+from quorate.data.transactions.overwrites import Step, delete_step
 from quorate.data.ttls import BUCKET
 from quorate.data.typed import dumps
 from quorate.data.types import generic, sorting
@@ -52,6 +53,14 @@ def type_(call: Call, arguments: list[bytes]) -> Operation[bytes]:
 
 def del_(call: Call, arguments: list[bytes]) -> Operation[bytes]:
     return then(chain(call.many_keys(arguments[1:]), partial(generic.delete, call)), replies.integer)
+
+
+def _is_short_delete(arguments: list[bytes]) -> bool:
+    return len(arguments) <= USUAL_ARGUMENTS_MAX
+
+
+def _steps_of_del(call: Call, arguments: list[bytes]) -> list[Step]:
+    return [delete_step(call.key(name)) for name in arguments[1:]]
 
 
 async def copy(call: Call, arguments: list[bytes]) -> bytes:
@@ -204,6 +213,8 @@ COMMANDS = [
         is_short=True,
         events=writes("g", b"del"),
         is_one_put=True,
+        overwrites=_is_short_delete,
+        overwrite_steps=_steps_of_del,
         example="$s",
     ),
     on_keys(
@@ -216,6 +227,8 @@ COMMANDS = [
         _GROUP,
         is_short=True,
         is_one_put=True,
+        overwrites=_is_short_delete,
+        overwrite_steps=_steps_of_del,
         example="$s",
     ),
     _COPY,

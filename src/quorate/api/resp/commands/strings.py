@@ -28,10 +28,12 @@ from quorate.data import slices
 from quorate.data.events import Events, writes
 from quorate.data.keys import CONDITIONS_NEED, Key
 from quorate.data.session import Operation
-from quorate.data.ttls import TTL_MS_MAX
+from quorate.data.transactions.overwrites import Step
+from quorate.data.ttls import BUCKET, TTL_MS_MAX
 from quorate.data.types import counters, generic, strings, subsequences
 from quorate.data.workspaces.operations import then
 from quorate.values.elements.changes import IF_ABSENT
+from quorate.values.requests import PutRequest
 
 _GROUP: Final = "string"
 _LCS_MATCHES_PER_STEP: Final = 512
@@ -77,12 +79,34 @@ async def setnx(call: Call, arguments: list[bytes]) -> bytes:
 
 async def setex(call: Call, arguments: list[bytes]) -> bytes:
     """SETEX key seconds value, or PSETEX key milliseconds value"""
+    await strings.put(call, call.key(arguments[1]), arguments[3], _ttl_of_setex(arguments))
+    return replies.OK
+
+
+def _ttl_of_setex(arguments: list[bytes]) -> int:
     unit_ms, unit = (1000, "seconds") if arguments[0].upper() == b"SETEX" else (1, "ms")
     ttl = parse_integer(
         arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_ttl_message(arguments[0])
     )
-    await strings.put(call, call.key(arguments[1]), arguments[3], min(unit_ms * ttl, TTL_MS_MAX))
-    return replies.OK
+    return min(unit_ms * ttl, TTL_MS_MAX)
+
+
+def _put_step(call: Call, key: Key, value: bytes, ttl_ms: int = BUCKET, expiry_ms: int = 0) -> Step:
+    call.database.check_value(value)
+    return PutRequest(*key, value, ttl_ms=ttl_ms, expiry_ms=expiry_ms)
+
+
+def _steps_of_set(call: Call, arguments: list[bytes]) -> list[Step]:
+    options = parse_set(arguments, call.now_ms())
+    return [_put_step(call, call.key(arguments[1]), arguments[2], options.ttl_ms, options.expiry_ms)]
+
+
+def _steps_of_setex(call: Call, arguments: list[bytes]) -> list[Step]:
+    return [_put_step(call, call.key(arguments[1]), arguments[3], _ttl_of_setex(arguments))]
+
+
+def _steps_of_mset(call: Call, arguments: list[bytes]) -> list[Step]:
+    return [_put_step(call, key, value) for key, value in _parse_key_value_pairs(call, arguments).items()]
 
 
 def _parse_key_value_pairs(call: Call, arguments: list[bytes]) -> dict[Key, bytes]:
@@ -225,6 +249,8 @@ COMMANDS = [
         events=_events_of_set,
         grows=True,
         is_one_put=lacks_option(3, b"KEEPTTL", *COMPARISON_OPTIONS),
+        overwrites=lacks_option(3, b"GET", b"KEEPTTL", b"NX", b"XX", *COMPARISON_OPTIONS),
+        overwrite_steps=_steps_of_set,
         example="$s w NX",
     ),
     on_key(
@@ -264,6 +290,8 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
+        overwrites=True,
+        overwrite_steps=_steps_of_setex,
         example="$s 9 v",
     ),
     on_key(
@@ -277,6 +305,8 @@ COMMANDS = [
         is_short=True,
         grows=True,
         is_one_put=True,
+        overwrites=True,
+        overwrite_steps=_steps_of_setex,
         example="$s 9 v",
     ),
     on_keys(
@@ -284,12 +314,14 @@ COMMANDS = [
         mset,
         3,
         USUAL_ARGUMENTS_MAX,
-        "Set several keys, each separately",
+        "Set several keys",
         WRITE,
         _GROUP,
         (1, -1, 2),
         grows=True,
         is_one_put=True,
+        overwrites=True,
+        overwrite_steps=_steps_of_mset,
         example="$s v",
     ),
     on_keys(

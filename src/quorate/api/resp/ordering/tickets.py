@@ -1,6 +1,6 @@
 """Decides what a pipelined command waits for, so that the pipeline keeps its order and shares its syncs.
 
-A command that waits for the reply to the one before it waits for a sync. Four rules avoid that:
+A command that waits for the reply to the one before it waits for a sync. Five rules avoid that:
 
 - **Sequences.** Commands on `conflicts=none` keys start together, and reach their leader in order (`leader.routes`).
   With `as_redis`, all commands join one sequence. Otherwise a command joins that of its replica group, and only if it
@@ -10,6 +10,8 @@ A command that waits for the reply to the one before it waits for a sync. Four r
   its group. They may be pops and MULTIs too.
 - **Joins.** Commands and MULTIs that would wait for an always-writable key start together, and run as one batch
   (`joined_commands`).
+- **Turns.** Without `as_redis`, MSETs that would wait for always-writable keys start together, and get their
+  timestamps in order (`shapes.several_keys`).
 - **Messages.** A PUBLISH waits for all earlier replies, but holds back only the commands that could tell: those that
   may publish, pop or subscribe.
 """
@@ -26,6 +28,7 @@ from quorate.api.resp.traffic.pipeline import (
     ALL_KEYS,
     CHANGES,
     IN_SEQUENCE,
+    IN_TURN,
     JOINED,
     MESSAGES,
     NO_MEMBERS,
@@ -82,6 +85,8 @@ def ticket_for(connection: RespConnection, command: Command, arguments: list[byt
             ticket.kind = JOINED
             ticket.members = NO_MEMBERS
             ticket.held_bytes += argument_bytes_of(arguments)
+        elif command.in_turn is not None and _may_take_turn(connection, ticket):
+            ticket.kind = IN_TURN
     _follow_messages(connection, ticket, [arguments])
     return ticket
 
@@ -303,6 +308,18 @@ def _may_join_batch(connection: RespConnection, command: Command, arguments: lis
     if command.script is not None and server.cached_code(command.script, arguments[1]) is None:
         return False
     return not server.may_pop(arguments) and argument_bytes_of(arguments) <= limits.PIPELINE_REQUEST_BYTES
+
+
+def _may_take_turn(connection: RespConnection, ticket: Ticket) -> bool:
+    store = connection.store
+    if len(ticket.names) < 2 or ticket.runs_alone or not store.multi_puts.is_supported:
+        return False
+    try:
+        buckets = dict(map(split_name, ticket.names))
+    except CallerError:
+        return False
+    is_available = not any(store.bucket_properties(bucket, True).uses_consensus for bucket in buckets)
+    return is_available and connection.pipeline.key_order.would_hold(ticket)
 
 
 def _join_sequence(connection: RespConnection, ticket: Ticket, group: Group) -> None:

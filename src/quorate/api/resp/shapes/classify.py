@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Final
 
-from quorate.api.resp.command import Command
+from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.traffic.pipeline import NO_KEYS
 from quorate.data.keys import Key
-
-_SETTERS: Final = frozenset(["set", "setex", "psetex", "mset"])
-_DELETERS: Final = frozenset(["del", "unlink", "delex"])
-_EXPIRERS: Final = frozenset(["expire", "pexpire", "expireat", "pexpireat", "persist"])
 
 
 class Shape(Enum):
@@ -35,9 +30,12 @@ class ShapeFinder:
     def __init__(self, is_watched: bool) -> None:
         self.available_key: Key | None = None
         """The first key of an always-writable bucket."""
+        self.places: list[int] = []
+        """The positions of the commands that use keys."""
+        self.publishing: list[int] = []
+        """The positions of the PUBLISH commands."""
         self._is_watched = is_watched
         self._command_count = 0
-        self._key_command_count = 0
         self._has_other_key = False
         self._has_consensus_key = False
         self._only_reads = True
@@ -45,13 +43,18 @@ class ShapeFinder:
         self._only_deletes = True
         self._overwritten: set[Key] = set()
 
-    def add(self, command: Command, arguments: list[bytes], keys: list[Key], transactional: set[bytes]) -> None:
+    def add(
+        self, place: int, command: Command, arguments: list[bytes], keys: list[Key], transactional: set[bytes]
+    ) -> None:
         """`transactional` has the `conflicts=none` buckets among those of `keys`."""
         self._command_count += 1
+        if command.is_message:
+            self.publishing.append(place)
+            return
         uses_unnamed_keys = _uses_unnamed_keys(command, arguments, keys)
         if not keys and not uses_unnamed_keys:
             return
-        self._key_command_count += 1
+        self.places.append(place)
         for key in keys:
             if key[0] in transactional:
                 self._has_consensus_key = True
@@ -60,12 +63,17 @@ class ShapeFinder:
             elif key != self.available_key:
                 self._has_other_key = True
         self._has_other_key = self._has_other_key or uses_unnamed_keys
-        self._only_reads = self._only_reads and command.reads_keys and not uses_unnamed_keys
-        self._only_deletes = self._only_deletes and command.name in _DELETERS
-        if self._only_overwrites and _overwrites(command, arguments):
-            self._overwritten.update(keys)
-        elif not (command.name in _EXPIRERS and keys[0] in self._overwritten):
-            self._only_overwrites = False
+        is_read = command.reads_keys and command.run is not None and BLOCKING not in command.flags
+        self._only_reads = self._only_reads and is_read and not command.lists
+        self._only_deletes = self._only_deletes and command.name in ("del", "unlink")
+        self._only_overwrites = self._only_overwrites and self._overwrites(command, arguments, keys)
+
+    def _overwrites(self, command: Command, arguments: list[bytes], keys: list[Key]) -> bool:
+        overwrites = command.traits.get("overwrites")
+        if overwrites is None:
+            return "overwrite_steps" in command.traits and keys[0] in self._overwritten
+        self._overwritten.update(keys)
+        return overwrites if isinstance(overwrites, bool) else overwrites(arguments)
 
     def shape(self) -> Shape:
         if self.available_key is None:
@@ -78,7 +86,7 @@ class ShapeFinder:
             return Shape.ONE_KEY
         if self._only_overwrites and (self._only_deletes or not self._has_consensus_key):
             return Shape.OVERWRITES
-        if self._key_command_count == 1:
+        if len(self.places) == 1:
             return Shape.ORDINARY
         return Shape.READS if self._only_reads else Shape.NOT_ATOMIC
 
@@ -89,9 +97,3 @@ def _uses_unnamed_keys(command: Command, arguments: list[bytes], keys: list[Key]
         find_patterns = command.traits.get("find_patterns")
         return bool(find_patterns(arguments)) if find_patterns else not keys and command.script is not None
     return command.kind != NO_KEYS and "pubsub" not in command.flags and command.group != "scripting"
-
-
-def _overwrites(command: Command, arguments: list[bytes]) -> bool:
-    if command.name == "set":
-        return not any(option.upper() in (b"GET", b"KEEPTTL") for option in arguments[3:])
-    return command.name in _SETTERS or command.name in _DELETERS

@@ -17,7 +17,7 @@ from quorate.dynamo.versions.record import (
     encode_record,
 )
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate.replica.new_versions import FirstRound, Redo
+from quorate.replica.new_versions import FirstRound, Redo, yielding_outcome
 from quorate.replica.storage import NodeStorage
 from quorate.values.collections import puts, reset_trees
 from quorate.values.elements.merge import clock_excluding
@@ -52,6 +52,10 @@ class PagedPuts:
         """Compute the put's new record, as `NodeVersions.coordinate` does. If `first` is given, it is the outcome of
         the put's first round, and this computes the second (`values.plain.second_round`). May also raise
         `StorageError`."""
+        if request.shared_time or first is not None:
+            unchanged = yielding_outcome(key, found, request.shared_time, first)
+            if unchanged is not None:
+                return unchanged
         if first is not None:
             return self._run_second_round(key, found, first, last_write_wins)
         record = found.record

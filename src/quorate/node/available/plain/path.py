@@ -21,6 +21,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.node.available.combined_writes import CombinedWrites
 from quorate.node.available.leases.requeue import Requeuer
+from quorate.node.available.multi_puts.deletes import reply_with_previous
 from quorate.node.available.plain.paged_puts import PagedPuts
 from quorate.node.available.plain.put import (
     ExtendedPut,
@@ -53,6 +54,7 @@ from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
 from quorate.values.pages.selections import LongSelection
 from quorate.values.requests import PutRequest
+from quorate.values.versions.shared_times import lists_writes
 
 
 class PlainPath(Path):
@@ -94,6 +96,8 @@ class PlainPath(Path):
             # 5. Add the new version, unless an earlier attempt has.
             if request.forward_id:
                 request = as_attempt(node, put, request, found.record)
+            if request.shared_time and request.delete and not request.repeated:
+                put.reply = reply_with_previous(node, put, found.record)
             made = self._build_record(plain, request, found)
         except LongSelection as selection:
             self._restart_after(selection, plain)
@@ -106,7 +110,7 @@ class PlainPath(Path):
         # 6. Remember this write and those that it replaces, to recognise their retries.
         if request.operation and placement.coordinates:
             node.storage.recent.record_write(put.key, request.operation, request.value, request.delete)
-        if made.result.context.ended and placement.coordinates:
+        if made.result.context.ended and lists_writes(made.result.context.ended) and placement.coordinates:
             node.storage.deduplication.record_replaced(put.key, found.record, decode_record(made.body))
         # 7. Store the record on w nodes. If they report versions that it missed, a second round begins at step 1.
         self._send(plain, plan, found, made)
@@ -122,7 +126,8 @@ class PlainPath(Path):
 
     def _is_good_coordinator(self, put: Put) -> bool:
         request = request_of(put)
-        if (put.bucket.refuses_siblings or (request.delete and is_repeated_delete(request))) and not put.is_routed:
+        counts_key = request.delete and (request.shared_time > 0 or is_repeated_delete(request))
+        if (put.bucket.refuses_siblings or counts_key) and not put.is_routed:
             # One replica orders the key's DELs, so that only one of them finds it. It also orders all puts while none
             # may add a sibling.
             return super()._is_good_coordinator(put) and not element_coordinator(self.node, put.placement)
@@ -208,16 +213,16 @@ class PlainPath(Path):
             if bucket.refuses_siblings and earlier is None and first is None:
                 refuse_new_sibling(record, made.body, node.ports.clock.wall_ms())
             return made.with_body(convert_record(made.body, node.ports.clock.wall_ms()))
-        if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put):
+        if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put, made):
             return made.with_body(hiding_older(made.body))
         return made
 
-    def _must_hide_older(self, put: Put) -> bool:
+    def _must_hide_older(self, put: Put, made: PreparedPut) -> bool:
         """True if `put` must hide older siblings explicitly: it replaces all values in a bucket that keeps siblings,
         but this node may not hold them all."""
         if put.placement.coordinates and not self.node.bootstrap.holds_back(put.partition, put.bucket.scheme):
             return False
-        return put.request.context is None and not put.bucket.reads_latest_only
+        return made.replaces_all and put.request.context is None and not put.bucket.reads_latest_only
 
     def _restart_after(self, selection: LongSelection, put: PlainPut) -> None:
         """Run the long scan that replacing a large collection needs, in steps, and then restart the put."""
@@ -266,4 +271,4 @@ def _has_incomplete_context(request: PutRequest) -> bool:
 
 
 def _is_set_or_del(request: PutRequest) -> bool:
-    return request.context is None and not request.operation and not request.content_type
+    return request.context is None and not request.operation and not request.content_type and not request.shared_time

@@ -142,13 +142,12 @@ def multi_between_incr_and_decr(client: ClusterClient, *commands: list[Any]) -> 
 
 
 def test_commands_that_cannot_join_a_transaction_leave_the_others_isolated(cluster: TransactionCluster) -> None:
-    assert cluster.client(1).call("KV.BUCKET", "cache", "conflicts=lww") is not None
-    extras = [["KEYS", "other:{t}*"], ["KV.GET", "b:k"], ["EXISTS", "b:k", "cache:x"], ["SET", "cache:x", 1]]
+    extras = [["KEYS", "other:{t}*"], ["KV.GET", "b:k"]]
     jobs = [[["MULTI"], ["INCR", "b:k"], ["DECR", "b:k"], extra, ["EXEC"]] for extra in extras]
     jobs += [[["MULTI"], extra, ["INCR", "b:k"], ["DECR", "b:k"], ["EXEC"]] for extra in extras]
     replies = rounds(cluster, 5, *jobs)
-    assert all(reply[:2] == [1, 0] for found in replies[:4] for reply in found)
-    assert all(reply[1:] == [1, 0] for found in replies[4:] for reply in found)
+    assert all(reply[:2] == [1, 0] for found in replies[:2] for reply in found)
+    assert all(reply[1:] == [1, 0] for found in replies[2:] for reply in found)
 
 
 def test_a_multi_is_refused_if_one_of_its_commands_cannot_run_inside_the_transaction(

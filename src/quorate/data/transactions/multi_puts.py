@@ -1,0 +1,189 @@
+"""Overwrites or reads several always-writable keys together (`values.versions.shared_times`).
+
+This is no transaction. Racing writers agree on a winner, and a reader of several keys waits for a writer whose first
+values it has found. But separate reads can see a part of a multi-put, and its node may fail halfway.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base import steps
+from quorate.base.failure import Failure
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.data.fan_out import for_each, get_each
+from quorate.data.keys import Key, is_same_version
+from quorate.data.rights import Need, require
+from quorate.data.session import Failed, Session, size_of, stop_if_abandoned
+from quorate.dynamo.requests import GetReply, GetRequest, GetResult
+from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from quorate.dynamo.versions.version_vectors import descends
+from quorate.values.elements.changes import DELETE
+from quorate.values.requests import PutRequest
+from quorate.values.versions.shared_times import origin_of, shared_time_in
+
+_READ_MS_MAX: Final = 3 * REQUEST_TIMEOUT_DEFAULT_MS
+"""How long a read of several keys tries to find them in one state."""
+_KEEP_CHANGING: Final = Failure(
+    "overloaded",
+    "not done: other clients keep changing these keys. Try again, or read them separately, in a pipeline without MULTI",
+    [],
+    10,
+)
+
+_Version = tuple[Context, bool]
+"""What a read has found, and whether the key existed."""
+
+
+async def overwrite(session: Session, writes: Sequence[PutRequest]) -> list[bool]:
+    """Run unconditional puts or `DELETE`s of distinct keys. Returns whether each key existed before."""
+    keys = [(write.bucket, write.key) for write in writes]
+    for bucket in dict(keys):
+        require(session.account, Need.WRITE, bucket)
+    versions = await _read_versions(session, keys)
+    multi_puts = session.database.store.multi_puts
+    turn = session.settings.turn
+    if turn is not None:
+        await steps.Wait(turn.wait)
+        turn.end()
+    shared_time = multi_puts.begin(keys, [context.time for context, _ in versions])
+
+    async def put(place: int) -> bool:
+        write = writes[place]
+        context, existed = versions[place]
+        session.hold(-len(write.value))  # The put accounts for the value's memory from here on.
+        result = await session.put(replace(write, changes=(), delete=write.changes == DELETE, shared_time=shared_time))
+        # Of racing deletes, only the first finds the key. But the coordinator may lack what the read has found.
+        is_current = result.before is None or descends(result.before.context.clock, context.clock)
+        return result.outcomes == (1,) if result.outcomes and is_current else existed
+
+    try:
+        return await for_each(session, range(len(writes)), put)
+    finally:
+        multi_puts.end(shared_time)
+
+
+async def _read_versions(session: Session, keys: list[Key]) -> list[_Version]:
+    """Read the keys' versions. If too few replicas answer, any one will do, or none, because the write must go on."""
+    store = session.store
+    r_by_bucket = {bucket: store.bucket_properties(bucket).r_before_write for bucket in dict(keys)}
+
+    async def read(key: Key) -> _Version:
+        request = GetRequest(*key, r_by_bucket[key[0]], session.left_ms(), True)
+        found: GetResult | Failure = await steps.Wait(partial(store.get, request))
+        if isinstance(found, Failure) and found.kind == "overloaded":
+            found = await session.retry(store.get, request, found)
+        if isinstance(found, Failure) and found.kind == "overloaded":
+            raise Failed(found)
+        if isinstance(found, Failure):
+            found = await steps.Wait(partial(store.get, replace(request, r=1)))
+        return (found.context, found.found) if isinstance(found, GetResult) else (EMPTY_CONTEXT, False)
+
+    return await for_each(session, keys, read)
+
+
+async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key, GetResult], None]) -> None:
+    """Read distinct keys, and show each multi-put in all of them or in none. A key's last call of `take` counts."""
+    clock = session.database.clock
+    ends_ms = clock.monotonic_ms() + (session.left_ms() or _READ_MS_MAX)
+    multi_puts = session.database.store.multi_puts
+    ended_before = multi_puts.ended_before()
+    time_by_key: dict[Key, int] = {}
+
+    def note(key: Key, found: GetResult) -> None:
+        time_by_key[key] = _shared_time_of(found.context)
+        take(key, found)
+
+    await get_each(session, keys, note)
+    checked: set[int] = set()
+    while True:
+        oldest = min(time_by_key.values())
+        unchecked = [
+            time
+            for time in dict.fromkeys(time_by_key.values())
+            if time > oldest and time not in checked and time >= ended_before.get(origin_of(time), 0)
+        ]
+        if not unchecked:
+            return
+        stop_if_abandoned(session)
+        if clock.monotonic_ms() > ends_ms:
+            raise Failed(_KEEP_CHANGING)
+        ended = await multi_puts.wait_for(unchecked)
+        if not ended:
+            await session.pause(_KEEP_CHANGING.retry_after_ms)
+        checked.update(ended)
+        again: dict[Key, None] = {}
+        for time, written in ended.items():
+            shared = [key for key in keys if written is None or key in written]
+            if any(time_by_key[key] < time for key in shared):
+                again.update(dict.fromkeys(shared))  # Read them all, because a newer multi-put may have replaced some.
+        rereader = session.fork()
+        rereader.adjust(reads_internally=True)
+        await get_each(rereader, list(again), note)
+
+
+class Snapshot:
+    """The values of some keys at one moment. Commands read them through it (`interface.local_reads.Reader`)."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.found: dict[Key, GetResult] = {}
+        self._held_bytes = 0
+
+    def take(self, key: Key, found: GetResult) -> None:
+        more_bytes = size_of(found) - (size_of(self.found[key]) if key in self.found else 0)
+        self.found[key] = found
+        self._held_bytes += more_bytes
+        self._session.hold(more_bytes)
+        self._session.database.check_transaction_bytes(self._held_bytes, "reads")
+
+    def release(self) -> None:
+        self._session.hold(-self._held_bytes)
+
+    def get(self, request: GetRequest, reply: GetReply) -> None:
+        reply(self.found[request.bucket, request.key])
+
+
+async def read_snapshot(session: Session, keys: Sequence[Key]) -> Snapshot:
+    """Read distinct keys, again and again, until a pass is known to show them as of one moment."""
+    clock = session.database.clock
+    ends_ms = clock.monotonic_ms() + _READ_MS_MAX
+    snapshot = Snapshot(session)
+    await read_whole(session, keys, snapshot.take)
+    rereader = session.fork()
+    rereader.adjust(reads_internally=True)
+    changed = list(keys)
+    while not _ends_with_multi_put(snapshot.found, changed):
+        if clock.monotonic_ms() > ends_ms:
+            raise Failed(_KEEP_CHANGING)
+        await session.pause()
+        later = Snapshot(session)
+        await read_whole(rereader, keys, later.take)
+        changed_before = changed
+        changed = [key for key in keys if not _is_unchanged(snapshot.found[key], later.found[key])]
+        # If only one key changed before and after a pass, that pass is as of the moment at which it read that key.
+        if not changed or (len(changed) == 1 and changed == changed_before):
+            later.release()
+            break
+        snapshot.release()
+        snapshot = later
+    return snapshot
+
+
+def _is_unchanged(one: GetResult, other: GetResult) -> bool:
+    return is_same_version(one.context, other.context) and one.found == other.found
+
+
+def _ends_with_multi_put(found: dict[Key, GetResult], changed: list[Key]) -> bool:
+    """True if one multi-put has written all `changed` keys last, and the other keys are older. They are then as it left
+    them."""
+    latest = max([one.context.time for one in found.values()])
+    return all(found[key].context.time == latest == _shared_time_of(found[key].context) for key in changed)
+
+
+def _shared_time_of(context: Context) -> int:
+    return shared_time_in(context.ended, context.time)

@@ -1,0 +1,92 @@
+"""Reduces commands that only overwrite keys to one write for each key, and works out what each command has done."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.base.errors import CallerError
+from quorate.data import events
+from quorate.data.keys import Key
+from quorate.data.session import Session
+from quorate.data.transactions import many_keys
+from quorate.data.ttls import BUCKET, NEVER, expiring_at
+from quorate.interface.store import ExpiryRequest
+from quorate.values.elements.changes import DELETE
+from quorate.values.requests import PutRequest
+
+Step = PutRequest | ExpiryRequest
+"""An unconditional put, a `DELETE`, or a new TTL for a key that an earlier step has written."""
+
+_COMMANDS_PER_STEP: Final = 1_024
+_TTL_WITHOUT_VALUE: Final = (
+    "nothing was done: this MULTI changes the TTL of a key, but the command that sets that key has invalid arguments"
+)
+
+
+class Overwrite(NamedTuple):
+    arguments: Sequence[bytes]
+    """The command, which names the keyspace events."""
+    steps: Sequence[Step]
+
+
+def delete_step(key: Key) -> Step:
+    return PutRequest(*key, changes=DELETE)
+
+
+async def run(session: Session, commands: Sequence[Overwrite]) -> list[int]:
+    """Run the commands as one multi-put. Returns how many keys each has changed."""
+    now_ms = session.now_ms()
+    last: dict[Key, PutRequest] = {}
+    for count, command in enumerate(commands, 1):
+        if not count % _COMMANDS_PER_STEP:
+            await session.pause()
+        for step in command.steps:
+            key = (step.bucket, step.key)
+            last[key] = _after(last.get(key), step, now_ms)
+    writes = list(last.values())
+    session.hold(sum([len(write.value) for write in writes]))
+    existed = dict(zip(last, await many_keys.write_together(session, writes), strict=True))
+
+    last.clear()
+    changed = []
+    for count, command in enumerate(commands, 1):
+        if not count % _COMMANDS_PER_STEP:
+            await session.pause()
+        session.command = command.arguments
+        changed.append(0)
+        for step in command.steps:
+            key = (step.bucket, step.key)
+            before = last.get(key)
+            last[key] = _after(before, step, now_ms)
+            effects = _effects_of(session, step, before, last[key], existed[key])
+            changed[-1] += bool(effects)
+            session.note(key, effects)
+    return changed
+
+
+def _after(before: PutRequest | None, step: Step, now_ms: int) -> PutRequest:
+    """Return the write that has the effect of `before` and then `step`."""
+    if isinstance(step, PutRequest):
+        return step
+    if before is None:
+        raise CallerError(_TTL_WITHOUT_VALUE)
+    if before.changes == DELETE or NEVER < step.expiry_ms <= now_ms:
+        return replace(before, value=b"", changes=DELETE, ttl_ms=BUCKET, expiry_ms=0)
+    return expiring_at(before, step.expiry_ms, now_ms)
+
+
+def _effects_of(
+    session: Session, step: Step, before: PutRequest | None, after: PutRequest, existed: bool
+) -> list[bytes]:
+    if after.changes == DELETE:
+        return [events.DELETED] if (existed if before is None else before.changes != DELETE) else []
+    if isinstance(step, PutRequest):
+        return [events.STRING_WRITTEN, events.EXPIRE_EVENT] if step.ttl_ms > 0 else [events.STRING_WRITTEN]
+    if step.expiry_ms:
+        return [events.EXPIRE_EVENT]
+    assert before is not None
+    ttl = session.store.bucket_properties(step.bucket).ttl if before.ttl_ms == BUCKET else before.ttl_ms
+    return [events.PERSIST_EVENT] if ttl else []

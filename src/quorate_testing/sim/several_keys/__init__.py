@@ -1,0 +1,1 @@
+"""The several-keys workload: racing overwrites and reads of several always-writable keys. Read `clients` first."""
