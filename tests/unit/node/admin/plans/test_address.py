@@ -52,7 +52,7 @@ def test_a_new_address_is_recorded_as_soon_as_there_is_a_majority() -> None:
     report = cluster.nodes[2].admin.inspection.report().document
     assert report["state"] == "up" and "restart them with their new peer addresses" in report["reason"]
     cluster.join(3)
-    assert cluster.nodes[2].admin.inspection.report().document.document["reason"] == ""
+    assert cluster.nodes[2].admin.inspection.report().document["reason"] == ""
     cluster.run_until(lambda: cluster.nodes[3].ring().version == 2, "it is told to the other one")
     assert cluster.nodes[3].ring().member(2) == cluster.own[2]
 
