@@ -289,10 +289,10 @@ def test_a_write_whose_reply_is_lost_counts_once(fate):
     cluster.drops = no_messages
     if fate == "forgets":
         expired = PutRequest(b"b", b"other")
-        forwards = cluster.nodes[target].router.cold_requests
+        [refuse] = cluster.nodes[target].router.cold_requests.on_forward_refused
         cluster.drops = messages_of(ForwardReply)
         for number in range(2 * FORWARDS_SEEN_MAX):
-            forwards.refuse_forward(origin, ForwardPut(number, 0, 1, expired), None)
+            refuse(origin, ForwardPut(number, 0, 1, expired), None)
         cluster.drops = no_messages
     if fate != "is killed":
         freeze(cluster, origin)

@@ -91,7 +91,7 @@ class Key:
                 return str(error)
 
     def _selecting(self, wanted: LongSelection) -> Callable[[Callable[[Any], None]], None]:
-        return lambda reply: self.storage.pages.select(wanted, lambda failure: reply([failure]))
+        return lambda reply: self.storage.pages.source().select(wanted, lambda failure: reply([failure]))
 
     def assert_alike(self, made: PreparedPut | str, model: PreparedPut | str, before: Record) -> None:
         """Assert equality, except for the actor and the time of the new event."""

@@ -35,7 +35,7 @@ class SteadyClock:
         self._lead_ms = 0
         self._is_in_doubt = False
         self._waiters: list[Callable[[], None]] = []
-        self.on_jump: Callable[[int], None] = lambda jump_ms: None
+        self.on_jump: list[Callable[[int], None]] = []
 
     def wall_ms(self) -> int:
         wall_ms = self._system_wall_ms()
@@ -87,7 +87,8 @@ class SteadyClock:
         if lead_ms:
             # A stopped clock keeps falling behind, and only its first step counts as a jump.
             if not earlier_ms or abs(lead_ms - earlier_ms) >= CLOCK_JUMP_MS_MIN:
-                self.on_jump(lead_ms - earlier_ms)
+                for listener in self.on_jump:
+                    listener(lead_ms - earlier_ms)
         elif wall_ms - self._checked_wall_ms >= CLOCK_TOLERANCE_MS:
             self._checked_wall_ms = wall_ms
             self.offset_ms = wall_ms - monotonic_ms

@@ -52,7 +52,7 @@ class DynamoNode:
         peers = Peers(ports, read_only_mode, view)
         load = Load(ports, peers)
         storage = Storage(ports, read_only_mode, view, load.background, self._on_disk_failed)
-        bootstrap = Bootstrap(ports, view, peers, storage)
+        bootstrap = Bootstrap(ports, view, peers, storage.trees)
         self.parts = parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self._coordinator = Coordinator(Operations(parts, self.get, self.put))
         self._handoff = Handoff(parts)

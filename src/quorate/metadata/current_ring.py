@@ -95,13 +95,13 @@ class CurrentRing(LocalRing):
         self._ports = ports
         self._has_peers = has_peers
         self._on_failure = on_failure
-        self.on_adopted: Callable[[], None] = lambda: None
+        self.on_adopted: list[Callable[[], None]] = []
         """Called after the node has switched to a newer ring."""
-        self.on_connection: Callable[[int], None] = lambda member: None
+        self.on_connection: list[Callable[[int], None]] = []
         """Called with each member that connects, before its first message."""
-        self.on_message: Callable[[int, PeerMessage, float], None] = lambda member, message, age_ms: None
+        self.on_message: list[Callable[[int, PeerMessage, float], None]] = []
         """Called with each request that was queued for a newer ring, once that ring has arrived."""
-        self.on_fork: Callable[[RingValue], None] = lambda ring: None
+        self.on_fork: list[Callable[[RingValue], None]] = []
         """Called with a decided ring that conflicts with the history of this node's ring (`node.admin.forks`)."""
         self.on_votes_lost: list[Callable[[], None]] = []
         """Called when this node finds that it has lost the record of its Paxos votes."""
@@ -258,7 +258,8 @@ class CurrentRing(LocalRing):
         if view.left_consensus_version == view.version:
             self.left_consensus_mode_ms = self._ports.clock.wall_ms()
         log.info(NEW_VERSION_MESSAGE, ring.version)
-        self.on_adopted()
+        for listener in self.on_adopted:
+            listener()
         waiting, self._newer_ring_callbacks = self._newer_ring_callbacks, []
         for version, go_on in waiting:
             if version < view.version:
@@ -267,7 +268,8 @@ class CurrentRing(LocalRing):
                 self._newer_ring_callbacks.append((version, go_on))
         self._deliver_parked_messages()
         if view.is_member and is_known_fork_of(metadata.past, ring, before):
-            self.on_fork(before)
+            for on_fork in self.on_fork:
+                on_fork(before)
 
     # --- receiving and sending rings ---
 
@@ -276,7 +278,8 @@ class CurrentRing(LocalRing):
         if ring.position <= self.chain.ring.position:
             held = self.chain.learn(ring)
             if held.state_to_sync() is None and held.saved() is LearnOutcome.FORKED:
-                self.on_fork(ring)
+                for listener in self.on_fork:
+                    listener(ring)
             return
         decode_ring_value(ring)
         self.make_durable(self.chain.learn(ring), lambda verdict: None)
@@ -318,7 +321,8 @@ class CurrentRing(LocalRing):
         """Ask a member that has just connected for its ring, without waiting for a round of gossip."""
         self._sent_versions.pop(member, None)
         self._asked_versions.pop(member, None)
-        self.on_connection(member)
+        for listener in self.on_connection:
+            listener(member)
         self.ask(member)
 
     # --- requests under another ring version ---
@@ -364,7 +368,8 @@ class CurrentRing(LocalRing):
         for one in parked:
             if now_ms - one.since_ms <= PARKED_MAX_MS:
                 try:
-                    self.on_message(one.member, one.message, one.age_ms + now_ms - one.since_ms)
+                    for listener in self.on_message:
+                        listener(one.member, one.message, one.age_ms + now_ms - one.since_ms)
                 except PeerError as error:
                     log.warning("a request that waited for a newer ring is invalid: %s", error)
 

@@ -34,7 +34,7 @@ class NodeView(ClusterView):
     def __init__(self, self_number: int, metadata: ClusterMetadata) -> None:
         super().__init__(self_number, metadata.ring)
         self.serves = False
-        self.on_serving: Callable[[], None] = lambda: None
+        self.on_serving: list[Callable[[], None]] = []
         """Called each time the node starts to serve."""
         self._is_ring_current = False
         self.is_time_disputed = False
@@ -84,7 +84,8 @@ class NodeView(ClusterView):
         served, self.serves = self.serves, self._is_ring_current and not self.is_time_disputed
         if self.serves and not served:
             self.serving_version = self.version
-            self.on_serving()
+            for listener in self.on_serving:
+                listener()
 
     def take_over(self, metadata: ClusterMetadata) -> None:
         """Use `metadata` from now on."""

@@ -83,7 +83,7 @@ class ColdRequests(Component):
         """The request or message whose wait has just ended. It must not queue again behind later arrivals.
         """
         self._disconnection_counts: dict[int, int] = {}
-        self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
+        self.on_forward_refused: list[Callable[[int, Any, Failure], None]] = []
         cold.on_switch.append(self._on_disk_speed_change)
         self._on_disk_speed_change()
 
@@ -225,7 +225,8 @@ class ColdRequests(Component):
         error. Other messages are dropped, because their senders repeat them."""
         kind, send = type(message), self._ports.transport.send
         if kind in _FORWARD_MESSAGES:
-            self.refuse_forward(member, message, DISK_IS_BUSY)
+            for listener in self.on_forward_refused:
+                listener(member, message, DISK_IS_BUSY)
         elif kind in _BATCH_REPLIES:
             send(member, _BATCH_REPLIES[kind](message.id, Status.OVERLOADED, self.batch_replica.sent_ahead))
         elif kind in _READ_MESSAGES:

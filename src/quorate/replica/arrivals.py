@@ -35,14 +35,14 @@ class Arrivals:
     """Keeps the vector clocks that keys had before recent puts, in a bounded table in memory. When the newer half is
     full, the older half is dropped."""
 
-    def __init__(self) -> None:
+    def __init__(self, may_lack_writes: Callable[[bytes], bool]) -> None:
         self._clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         """For a storage key and a put's dot, the key's clock before that put arrived."""
         self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         self.raced: OrderedDict[bytes, None] = OrderedDict()
         """The keys on which a put ran concurrently with other writes, and may still overwrite them
         (`node.available.merging.open_puts`)."""
-        self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
+        self._may_lack_writes = may_lack_writes
         """Returns True while this node is still copying the key from other replicas. No clock is remembered then,
         because elements that are older than a put may arrive after it."""
 
@@ -50,7 +50,7 @@ class Arrivals:
         """Remember `known`, the key's clock before `theirs` is merged, for each put that is new in `theirs`."""
         for sibling in theirs.siblings:
             actor, counter = sibling.actor, sibling.counter
-            if not covers(known, actor, counter) and not self.may_lack_writes(key):
+            if not covers(known, actor, counter) and not self._may_lack_writes(key):
                 if len(self._clocks) >= ARRIVALS_MAX:
                     self._older_clocks, self._clocks = self._clocks, {}
                 self._clocks[key, actor, counter] = known

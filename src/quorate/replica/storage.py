@@ -10,7 +10,9 @@ from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.store.records import CommitCallback
 from quorate.dynamo.store.storage import Storage
 from quorate.dynamo.versions.record import Record
@@ -24,7 +26,7 @@ from quorate.replica.lone_spans import LoneSpans
 from quorate.replica.new_versions import NodeVersions
 from quorate.replica.pages.cold_pages import ColdPages
 from quorate.replica.pages.merges import PageMerges
-from quorate.replica.pages.store import PageStore
+from quorate.replica.pages.store import PageSource, PageStore
 from quorate.replica.registers.emptied_note import EmptiedNote
 from quorate.replica.registers.register_store import RegisterStore
 from quorate.replica.registers.tail_store import TailStore
@@ -46,10 +48,15 @@ class NodeStorage(Storage):
         ports: Ports,
         read_only_mode: ReadOnlyMode,
         view: NodeView,
+        peers: Peers,
         background: BackgroundAdmission,
+        page_source: Callable[[], PageSource],
         on_failure: Callable[[StorageError], None],
     ) -> None:
+        """`page_source` is not called before the node starts, so it can return a part that is built later."""
         self._member_number = ports.number
+        self._peers = peers
+        self._page_source = page_source
         self._node_view = view
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
@@ -67,11 +74,12 @@ class NodeStorage(Storage):
         self.withheld = WithheldRecords(ports, view, self.registers.traced)
 
     def _open_values(self, ports: Ports) -> NodeValues:
-        self.pages = PageStore(self.commits, self.cold_reads, ports.clock, ports.count, self._view)
+        self.pages = PageStore(self.commits, self.cold_reads, ports.clock, ports.count, self._view, self._page_source)
         self.page_merges = PageMerges(self.pages, self.cold_reads, self._record_for_merging)
         self.deduplication = DeduplicationStore(ports.engine, self.commits)
         self.recent = RecentOperations(ports, self._node_view, self.began_empty)
-        self.arrivals = Arrivals()
+        self.bootstrap = Bootstrap(ports, self._view, self._peers, self.trees)
+        self.arrivals = Arrivals(self.bootstrap.may_lack_writes)
         self.decoded = DecodedRecords()
         self.due_keys = DueKeys(ports, cast(NodeView, self._view), self.commits)
         self.sizes = SizeCounters(self.trees.partitions, self.trees.journal)

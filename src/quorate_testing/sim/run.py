@@ -472,7 +472,7 @@ class Simulation:
         cluster = self.cluster
         keys = [cluster.locate(*name) for name in self.workload.registers.names]
         nodes = [cluster.machines[number].node for number in cluster.awaited_members()]
-        return all(node is not None and not any(map(node.storage.registers.abstains, keys)) for node in nodes)
+        return all(node is not None and not any(map(node.router.abstention.covers, keys)) for node in nodes)
 
     def _read_registers(self) -> None:
         """Read every `conflicts=none` key once more, to check that acknowledged writes survived."""

@@ -87,7 +87,7 @@ def until_filled(cluster: MembershipCluster, *unreadable: str) -> None:
     def filled() -> bool:
         assert [read(cluster, key) for key in unreadable] == ["refused"] * len(unreadable)
         nodes = [cluster.nodes[number] for number in cluster.running()]
-        return not any(node.bootstrap.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
+        return not any(node.bootstrap.partitions or node.router.abstention.has_forgotten_votes() for node in nodes)
 
     cluster.run_until(filled, "they are filled", 60_000, 100)
 
@@ -415,7 +415,7 @@ def until_released(cluster: MembershipCluster) -> None:
     def filled() -> bool:
         assert not nodes_that_warn(cluster)
         nodes = [cluster.nodes[number] for number in cluster.running()]
-        return not any(node.bootstrap.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
+        return not any(node.bootstrap.partitions or node.router.abstention.has_forgotten_votes() for node in nodes)
 
     cluster.run_until(filled, "they are filled")
     cluster.world.run(200)

@@ -32,7 +32,7 @@ from quorate.base.ports import Space, Witness
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.schemes import has_one_replica, sources_awaited
 from quorate.dynamo.ring.view import ClusterView
-from quorate.dynamo.store.storage import Storage
+from quorate.dynamo.store.trees import Trees
 from quorate.storage.documents import add_checksum, strip_checksum
 
 log = logging.getLogger(__name__)
@@ -54,11 +54,11 @@ class Bootstrap:
     """Tracks the partitions in which this replica may lack acknowledged writes. In the usual case, a request only
     checks that `partitions` and `peers_with_hints` are empty."""
 
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage) -> None:
+    def __init__(self, ports: Ports, view: ClusterView, peers: Peers, trees: Trees) -> None:
         self._ports = ports
         self._view = view
         self._peers = peers
-        self._storage = storage
+        self._trees = trees
         self.partitions: dict[int, dict[tuple[int, int], bool]] = {}
         """For each bootstrapping partition, the Merkle trees that have been compared so far. It maps (peer, scheme of
         the tree) to whether the peer's own copy was complete."""
@@ -82,8 +82,8 @@ class Bootstrap:
         self.held_back: dict[int, bool] = {}
         """The partitions restored from an old copy that may contain deleted values. Anti-entropy skips them, so that
         those values do not spread (`node.upkeep.tombstones`)."""
-        self.introduce: Callable[[int], None] = lambda peer: None
-        """Asks a peer whether its store is empty, and for which members it holds hints. `on_state` gets the answer."""
+        self.on_hints_awaited: list[Callable[[int], None]] = []
+        """Called with a peer that should be asked again for its hints. `on_state` gets the answer."""
         self.on_urgent: list[Callable[[], None]] = []
         """Called when anti-entropy should begin its next exchange without waiting for its interval."""
         self._replica_wait_task = ports.tasks.add("power-failure-recovery", self._stop_waiting_for_replicas)
@@ -169,7 +169,7 @@ class Bootstrap:
         """True if this node's record of a storage key may lack an acknowledged write."""
         if not self.partitions and not self.peers_with_hints:
             return False
-        return self.may_lack_keys(key[0] << 8 | key[1], self._storage.trees.scheme_of(key))
+        return self.may_lack_keys(key[0] << 8 | key[1], self._trees.scheme_of(key))
 
     def may_lack_keys(self, partition: int, n: int) -> bool:
         """True if any key of a partition, in buckets of scheme `n`, may lack an acknowledged write here."""
@@ -185,7 +185,7 @@ class Bootstrap:
         return partition in self.partitions and (not has_one_replica(n) or self._view.has_regions)
 
     def on_state(self, peer: int, is_empty: bool, keeps_hints_for: list[int]) -> None:
-        """Handle a peer's report on its store, which comes when it connects and when `introduce` asks for it."""
+        """Handle a peer's report on its store, which comes when it connects and when this node asks for it."""
         # Wait only for hints held in this region. A read never promises to see other regions' latest writes.
         if self._ports.number in keeps_hints_for and self._view.is_near(peer):
             self._hint_poll_task.wake(HINT_POLL_INTERVAL_MS)
@@ -209,7 +209,8 @@ class Bootstrap:
             if peer in self._view.names and peer not in self._peers.disconnected
         }
         for peer in self.peers_with_hints:
-            self.introduce(peer)
+            for listener in self.on_hints_awaited:
+                listener(peer)
         return HINT_POLL_INTERVAL_MS if self.peers_with_hints else None
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
@@ -275,9 +276,7 @@ class Bootstrap:
         """The replicas with which each of `partitions` must still be compared, the reachable ones first."""
         view = self._view
         patient = self._ports.clock.monotonic_ms() - self._began_ms < REPLICA_WAIT_MS
-        schemes = [
-            n for n in self._storage.trees.schemes() if any(one.stores for one in view.partitions_by_placement(n))
-        ]
+        schemes = [n for n in self._trees.schemes() if any(one.stores for one in view.partitions_by_placement(n))]
         varying = [view.placements_of(n) for n in schemes if len(view.partitions_by_placement(n)) > 1]
         # Most partitions have the same replicas and comparisons as many others, and so the same result.
         known: dict[object, list[int]] = {}

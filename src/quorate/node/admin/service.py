@@ -87,9 +87,10 @@ class RingService(Component):
         self.bucket_epochs = BucketEpochChanges(node, decisions, self._trace_survey, self.census)
         self.undo = UndoService(node, decisions, self.bucket_epochs, self.census)
         self.levels = LevelChanges(node, decisions)
-        node.rings.on_fork = RingForks(node, decisions, self.buckets).queue_merge
+        node.rings.on_fork.append(RingForks(node, decisions, self.buckets).queue_merge)
         self.departure = Departure(node, on_departed)
-        node.rings.on_adopted, node.rings.on_connection = self._on_ring, self._emptied_check.on_connected
+        node.rings.on_adopted.append(self._on_ring)
+        node.rings.on_connection.append(self._emptied_check.on_connected)
         register_paxos(node.peers.dispatch, node.rings, decisions, self._voter_recovery)
         serve_questions(node.peers, ReachableAsk, partial(probe_members, node.peers))
         node.peers.dispatch.register(gossip.handlers())

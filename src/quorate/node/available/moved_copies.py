@@ -143,7 +143,7 @@ class MovedCopy(Component):
             stored = storage.records.read_written(key)
         except StorageError:
             return ReadReply(0, Status.FENCED)
-        is_doubted = self._view.bucket_of(key).uses_consensus and storage.registers.abstains(key)
+        is_doubted = self._view.bucket_of(key).uses_consensus and self._node.abstention.covers(key)
         if is_doubted or key in storage.registers.syncing or storage.tails.has_key(key):
             return ReadReply(0, Status.NOT_READY)
         status = Status.NOT_READY if self._bootstrap.may_lack_writes(key) else Status.OK

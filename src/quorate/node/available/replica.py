@@ -117,7 +117,7 @@ class ExtendedReplica(Replica):
 
     def _on_write_error(self, member: int, message: Write, age_ms: float, error: StorageError) -> None:
         if isinstance(error, PagesMissing):
-            self._storage.page_merges.defer(member, message, age_ms, error)
+            self._storage.pages.source().defer(member, message, age_ms, error)
         else:
             super()._on_write_error(member, message, age_ms, error)
 
@@ -165,7 +165,7 @@ class ExtendedReplica(Replica):
         is_needed = reached < self._view.bucket_of(message.key).w
         if paged_bytes(record) > (self._storage.hints.bytes_max if is_needed else ELEMENTS_BYTES_MAX):
             raise Overloaded("the collection is too large to store on a fallback node", 1_000)
-        self._storage.page_merges.defer(member, message, age_ms, missing)
+        self._storage.pages.source().defer(member, message, age_ms, missing)
         return True
 
     def _conflict_with_hints(self, key: bytes, record: Record, flags: int) -> ConflictReport | PagedConflict | None:
@@ -203,7 +203,7 @@ class ExtendedReplica(Replica):
             return False
         if not (view.has_registers and view.bucket_of(key).uses_consensus):
             return True
-        return not (self._storage.registers.abstains(key) or self._storage.tails.grants.may_serve_replaced_keys())
+        return not (self._node.abstention.covers(key) or self._storage.tails.grants.may_serve_replaced_keys())
 
     def awaits_sync(self, key: bytes) -> bool:
         return key in self._storage.registers.syncing or super().awaits_sync(key)

@@ -33,6 +33,7 @@ from quorate.node.common.parts.quotas import Quotas
 from quorate.node.common.parts.sizes import Sizes
 from quorate.node.common.parts.write_gate import WriteGate
 from quorate.node.common.parts.write_holds import WriteHolds
+from quorate.replica.registers.abstention import Abstention
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 
@@ -67,6 +68,7 @@ class NodeContext:
         self.bootstrap = bootstrap
         self.parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         """The constructor's arguments as one object, which is how the classes in `dynamo/` take them."""
+        self.abstention = Abstention(ports, peers, rings, bootstrap, storage.tails, storage.withheld, storage.emptied)
         self.grace = GracePeriods(view, ports)
         self.local_copies = LocalCopies(ports.number, view)
         self.pressure = NodePressure(self.parts)

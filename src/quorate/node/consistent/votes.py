@@ -34,30 +34,24 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_12
 from quorate.base.ports import Space, Witness
-from quorate.dynamo.store.bootstrap import REPLICA_WAIT_MS
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.paxos.ledger import Memory
 from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.messages import StoreState
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.consistent.messages import Renewal
-from quorate.storage.documents import load_number, save_number
+from quorate.replica.registers.abstention import FORGOTTEN_KEY, INTACT_KEY, UNKNOWN_VERSION
+from quorate.storage.documents import save_number
 
 log = logging.getLogger(__name__)
 
-FORGOTTEN_KEY: Final = b"forgotten register votes"
-INTACT_KEY: Final = b"forgot only unsynced votes"
-CONNECTED_VOTER_WAIT_MS: Final = 30_000.0
-"""How long a node that has only rebooted waits for a voter that is connected, and so will probably vote soon."""
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
-_UNKNOWN_VERSION: Final = -1
-"""Means that votes were forgotten up to an unknown ring version. Recovery replaces it with the current version."""
 _END_OF_KEYS: Final = b"\xff\xff\xff"
 
 
 class RegisterVotes:
-    """Tracks whether this node must abstain on `conflicts=none` keys, and runs the recovery that ends that."""
+    """Begins the node's `Abstention` on `conflicts=none` keys, and runs the recovery that ends it."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         storage = node.storage
@@ -67,6 +61,7 @@ class RegisterVotes:
         self._rings = node.rings
         self._bootstrap = node.bootstrap
         self._decisions = decisions
+        self._abstention = node.abstention
         self._renewal_asked_ms = -RENEWAL_INTERVAL_MS
         self._is_renewing = False
         """True while this node is proposing a new ring version. It proposes one at a time, because failing proposals
@@ -74,24 +69,12 @@ class RegisterVotes:
         """
         self._task = node.ports.tasks.add("group-vote-recovery", self._check_recovery)
         node.ports.tasks.add("migration", self._finish_migration, 0)
-        self._may_be_new = False
-        """True if the store started empty, so this node may be founding a new cluster."""
         self._is_founder = False
         self._seen_members: set[int] = set()
-        self._forgotten_version: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _UNKNOWN_VERSION)
-        """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
         self._damaged_partitions: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
-        self._is_intact = bool(load_number(node.ports.engine, INTACT_KEY, 0))
-        """True if the store has only been through reboots, and so still has all the data that it synced."""
-        self._waiting_since_ms = node.ports.clock.monotonic_ms()
         self._tails = storage.tails
-        self._tails.may_vote_despite_loss = self._may_stop_waiting
-        self._withheld = storage.withheld
         self._emptied_note = storage.emptied
-        self._emptied_note.votes_forgotten = self._has_forgotten_votes
-        storage.registers.abstains = self.abstains
-        storage.registers.has_forgotten = self._abstains_on_all
         storage.registers.on_damaged.append(self._on_damaged)
         node.rings.on_votes_lost.append(self.forget)
         node.peers.dispatch.register({Renewal: self._on_renewal})
@@ -102,31 +85,28 @@ class RegisterVotes:
         lost_memory = self._rings.chain.memory is Memory.LOST
         # Only an empty store counts as new. If a new cluster is formed from copied stores, they may have been copied at
         # different moments, and disagree.
-        self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END_OF_KEYS), None) is None
-        if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
+        self._abstention.may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END_OF_KEYS), None) is None
+        if self._abstention.may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
             self._emptied_note.begin()
         if lost_memory or self._tails.damaged:
             self._abstain_on_all_keys()
         elif engine.report.may_have_lost_writes:
             self._abstain_on_all_keys(self._has_only_rebooted())
-        elif self._forgotten_version is not None:
+        elif self._abstention.forgotten_version is not None:
             self._begin_recovery()
 
     def _has_only_rebooted(self) -> bool:
         """True if the node has only rebooted. False if the reboot interrupted the recovery from a worse loss, or if a
         leader may have been running release 0.11, which applies log entries before they are synced.
         """
-        was_intact = self._is_intact or (self._forgotten_version is None and not self._tails.forgot)
+        was_intact = self._abstention.is_intact or (
+            self._abstention.forgotten_version is None and not self._tails.forgot
+        )
         return was_intact and self._ports.engine.report.witness == Witness.SILENT and self._view.level >= LEVEL_0_12
-
-    def _may_stop_waiting(self, voters: tuple[int, ...]) -> bool:
-        """True if this node has only rebooted, and has waited long enough for these voters."""
-        patience_ms = CONNECTED_VOTER_WAIT_MS if all(map(self._peers.connected, voters)) else REPLICA_WAIT_MS
-        return self._is_intact and self._ports.clock.monotonic_ms() - self._waiting_since_ms >= patience_ms
 
     def forget(self) -> None:
         """Stop voting on all `conflicts=none` keys, because this store has forgotten votes. Raises `StorageError`."""
-        self._may_be_new = False
+        self._abstention.may_be_new = False
         self._abstain_on_all_keys()
 
     def on_peer_state(self, peer: int, state: StoreState) -> None:
@@ -136,7 +116,7 @@ class RegisterVotes:
         is_first, view = peer not in self._seen_members, self._view
         self._seen_members.add(peer)
         if is_first and not state.empty and view.has_registers:
-            self._may_be_new = False
+            self._abstention.may_be_new = False
             if self._is_founder:
                 self._is_founder = False
                 try:
@@ -152,53 +132,31 @@ class RegisterVotes:
 
     def _on_damaged(self, key: bytes) -> None:
         """Abstain, and bootstrap the key's partition again, because its record is damaged. Raises `StorageError`."""
+        if self._abstention.covers(key):
+            return
         if len(self._view.bucket_of(key).placement_of(key).all_replicas) == 1:
             return  # No other replica can restore the key, so abstaining would only block other keys.
-        self._may_be_new = False
+        self._abstention.may_be_new = False
         if self._ports.options.anti_entropy_interval_ms <= 0:
             return
-        if self._forgotten_version is None:
+        if self._abstention.forgotten_version is None:
             self._damaged_partitions = {}
         if self._damaged_partitions is not None:
             self._damaged_partitions[key[0] << 8 | key[1]] = True
         self._begin_abstaining(False)
 
     def _begin_abstaining(self, is_intact: bool) -> None:
-        self._forgotten_version, self._is_intact = _UNKNOWN_VERSION, is_intact
+        self._abstention.forgotten_version, self._abstention.is_intact = UNKNOWN_VERSION, is_intact
         save_number(self._ports.engine, INTACT_KEY, 1 if is_intact else None)
-        self._save_forgotten(_UNKNOWN_VERSION)
+        self._save_forgotten(UNKNOWN_VERSION)
         self._begin_recovery()
-
-    def abstains(self, key: bytes) -> bool:
-        """True if this node must not vote on the `conflicts=none` key `key`, because it may have forgotten a Paxos
-        promise or an accepted value.
-        """
-        if self._abstains_on_all() or (self._tails.forgot and self._tails.may_lack(key)):
-            return True
-        if self._withheld.given_up and self._withheld.holds(key):
-            return True
-        if self._emptied_note.version and not self._rings.founded and self._emptied_note.covers(key):
-            return True
-        partitions = self._bootstrap.partitions
-        return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
-
-    def _abstains_on_all(self) -> bool:
-        has_forgotten = self._forgotten_version is not None and not self._has_just_founded()
-        return has_forgotten or self._rings.chain.may_be_restored or self._view.level < FEATURE_LEVEL_MIN
-
-    def _has_forgotten_votes(self) -> bool:
-        return self._forgotten_version is not None
-
-    def _has_just_founded(self) -> bool:
-        """True if this node has just founded the cluster, and so had no votes to forget."""
-        return self._may_be_new and self._rings.founded
 
     def _save_forgotten(self, version: int | None) -> None:
         """Persist the newest ring version whose votes this node may have forgotten. If this raises `StorageError`, the
         node keeps abstaining.
         """
         save_number(self._ports.engine, FORGOTTEN_KEY, version)
-        self._forgotten_version = version
+        self._abstention.forgotten_version = version
 
     def _begin_recovery(self) -> None:
         if self._task.state == "idle":
@@ -207,7 +165,7 @@ class RegisterVotes:
 
     def _check_recovery(self) -> float | None:
         """Advance the recovery, and check again later until it is finished."""
-        if self._forgotten_version is None:
+        if self._abstention.forgotten_version is None:
             return None
         if self._view.serves:
             try:
@@ -218,24 +176,24 @@ class RegisterVotes:
 
     def _advance_recovery(self) -> None:
         """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""
-        assert self._forgotten_version is not None, "this is asked while votes are forgotten"
+        assert self._abstention.forgotten_version is not None, "this is asked while votes are forgotten"
         version = self._view.version
-        if self._has_just_founded() or not self._view.has_registers:
-            self._is_founder, self._may_be_new = self._has_just_founded(), False
+        if self._abstention.has_just_founded() or not self._view.has_registers:
+            self._is_founder, self._abstention.may_be_new = self._abstention.has_just_founded(), False
             self._save_forgotten(None)
-        elif self._forgotten_version == _UNKNOWN_VERSION:
+        elif self._abstention.forgotten_version == UNKNOWN_VERSION:
             self._save_forgotten(version)
-        elif version > self._forgotten_version:
+        elif version > self._abstention.forgotten_version:
             # An exchange that began under the old ring may miss a write that a forgotten vote has decided.
-            self._view.changes.invalidate_before(self._forgotten_version + 1)
-            self._waiting_since_ms = self._ports.clock.monotonic_ms()
-            if self._is_intact:
+            self._view.changes.invalidate_before(self._abstention.forgotten_version + 1)
+            self._abstention.waiting_since_ms = self._ports.clock.monotonic_ms()
+            if self._abstention.is_intact:
                 self._bootstrap.suspect_all()
                 self._bootstrap.wake()
             else:
                 self._bootstrap.begin(self._damaged_partitions)
             if self._damaged_partitions is None:
-                self._tails.set_forgotten_version(self._forgotten_version)
+                self._tails.set_forgotten_version(self._abstention.forgotten_version)
             self._save_forgotten(None)
             log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")
         else:

@@ -92,7 +92,8 @@ class Scrub(Component):
         self.schedule.end_pass()
         self.passes, self._failed_at_key = self.passes + 1, None
         self._sweep.task.hurry()
-        self._storage.due_keys.on_scrubbed()
+        for on_scrubbed in self._storage.due_keys.on_scrubbed:
+            on_scrubbed()
         for listener in self.on_pass:
             listener(progress.size_bytes)
 

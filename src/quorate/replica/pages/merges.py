@@ -46,9 +46,6 @@ class PageMerges:
         self._own_record = own_record
         self._store = store
         self._cold_reads = cold_reads
-        self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = lambda *arguments: None
-        """Called with (sender, message, age in ms, error). Fetches the missing pages, and redelivers the message."""
-        self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = lambda *arguments: None
         self._last_merges: dict[bytes, Merge] = {}
         """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
         self._keys_being_merged: set[bytes] = set()
@@ -74,7 +71,7 @@ class PageMerges:
         except StorageError:
             return True  # Drop the message.
         if missing is not None:
-            self.defer(member, message, age_ms, missing)
+            self._store.source().defer(member, message, age_ms, missing)
         return missing is not None
 
     def fetched(self, member: int, key: bytes, body: bytes) -> Wait[bool]:
@@ -89,7 +86,9 @@ class PageMerges:
             if missing is None or waits == _FETCH_WAITS_MAX:
                 resume(missing is None or isinstance(missing, LongMerge))
             else:
-                self.supply(missing, member, lambda done: start(resume, waits + 1) if done else resume(False))
+                self._store.source().supply(
+                    missing, member, lambda done: start(resume, waits + 1) if done else resume(False)
+                )
 
         return Wait(start)
 

@@ -12,7 +12,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -28,6 +28,7 @@ from quorate.base.limits import (
 from quorate.base.ports import Clock, Row, Space
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.versions.record import Record
+from quorate.net.messages import PeerMessage
 from quorate.replica.pages.cache import PageCache
 from quorate.replica.pages.held_trees import HeldTrees
 from quorate.replica.pages.messages import PagesPush
@@ -67,16 +68,32 @@ class GarbageGuard:
         `roots`."""
 
 
-def _do_nothing(*arguments: object) -> None:
-    pass
+class PageSource(Protocol):
+    """Fetches the pages that this node lacks from its peers (`node.common.pages.transfer`)."""
+
+    def fetch(self, key: bytes, roots: Sequence[bytes], member: int, done: Callable[[bool], None]) -> None: ...
+
+    def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None: ...
+
+    def select(self, wanted: LongSelection, done: Callable[[Failure | None], None], /) -> None: ...
+
+    def defer(self, member: int, message: PeerMessage, age_ms: float, missing: PagesMissing) -> None:
+        """Fetch the missing pages, and deliver `message` again."""
 
 
 class PageStore:
     """Reads and writes pages, and tells a running garbage collection of their use. Methods raise `StorageError`."""
 
     def __init__(
-        self, commits: CommitQueue, cold_reads: ColdReads, clock: Clock, count: Callable[[str], None], view: ClusterView
+        self,
+        commits: CommitQueue,
+        cold_reads: ColdReads,
+        clock: Clock,
+        count: Callable[[str], None],
+        view: ClusterView,
+        source: Callable[[], PageSource],
     ) -> None:
+        self.source: Final = source
         self._view = view
         self._cold_reads = cold_reads
         self._commits = commits
@@ -95,8 +112,6 @@ class PageStore:
         self.written: dict[bytes, int] = {}
         """For each storage key, the bytes of pages written since its last garbage collection."""
         self.on_written: list[Callable[[], None]] = []
-        self.fetch: Callable[[bytes, Sequence[bytes], int, Callable[[bool], None]], None] = _do_nothing
-        self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _do_nothing
 
     def of(self, key: bytes, may_wait: bool = False) -> PageSet:
         """Return the pages of a key. With `may_wait`, uncached pages may raise `PagesMissing`, which the caller must
@@ -163,7 +178,7 @@ class PageStore:
         self.written[key] = _URGENT_WRITTEN_BYTES
         for listener in self.on_written:
             listener()
-        self.fetch(key, ids, 0, _do_nothing)
+        self.source().fetch(key, ids, 0, lambda fetched: None)
 
     def decoded_rows(self, key: bytes, page: bytes) -> Rows | None:
         rows = self.cache.rows(page)

@@ -36,10 +36,7 @@ class EmptiedNote:
         self.affects_live_keys = False
         """True if `notice` concerns keys in use. False if it concerns only old contents that are kept for a
         rollback."""
-        self.votes_forgotten: Callable[[], bool] = lambda: False
-        """Returns True if the node has lost its Paxos votes and has not yet begun to copy its data from other replicas
-        (`node.consistent.votes`)."""
-        self.on_dropped: Callable[[], None] = lambda: None
+        self.on_dropped: list[Callable[[], None]] = []
 
     def begin(self) -> None:
         """Note in memory that this node has started with an empty store, at a ring version still unknown."""
@@ -72,4 +69,5 @@ class EmptiedNote:
             self._stored_version = version
         had_note, self.version = bool(self.version), version
         if had_note and not version:
-            self.on_dropped()
+            for listener in self.on_dropped:
+                listener()

@@ -101,10 +101,6 @@ class RegisterStore:
         self.frozen = False
         """While true, a backup is starting, and no transaction may change a key
         (`node.consistent.transactions.backup_pause`)."""
-        self.abstains: Callable[[bytes], bool] = lambda key: False
-        """Returns True if this node must not vote on a key, because it may have forgotten earlier votes."""
-        self.has_forgotten: Callable[[], bool] = lambda: False
-        """Returns True if this node may have forgotten votes under its present ring, and so must not vote at all."""
         self.on_damaged: list[Callable[[bytes], None]] = []
         """Called with each key whose record is found damaged. May raise `StorageError`."""
 
@@ -123,9 +119,8 @@ class RegisterStore:
                 return _ABSENT_REGISTER
             return Held(self._decode_register(key, stored[2]), stored[1], stored[0], stored[2])
         except (DamagedRecord, msgspec.DecodeError) as error:
-            if not self.abstains(key):
-                for listener in self.on_damaged:
-                    listener(key)
+            for listener in self.on_damaged:
+                listener(key)
             raise DamagedRecord(str(error)) from error
 
     def unstored(self, key: bytes, body: bytes) -> Held:

@@ -44,7 +44,7 @@ class DueKeys:
         self._timers = TimerRows(ports.engine, _TIMER_PREFIX)
         self._walk_position = b""
         """The row at which `walk` continues. Empty if no walk is running."""
-        self.on_scrubbed: Callable[[], None] = lambda: None
+        self.on_scrubbed: list[Callable[[], None]] = []
         """Called when a scrub has added the missing rows, such as those of TTLs that were too distant before."""
 
     def note_write(self, key: bytes, body: bytes, measured: Meter) -> None:

@@ -42,7 +42,7 @@ class ExpiryQueue:
         self.step_ms = max(1, ports.options.expired_kept_ms // _STEPS_PER_DELAY)
         """The precision of timers."""
         self.timers = TimerRows(ports.engine, _PREFIX)
-        self.on_earlier_timer: Callable[[], None] = lambda: None
+        self.on_earlier_timer: list[Callable[[], None]] = []
 
     def note_write(self, key: bytes, body: bytes, expiry_ms: int, is_string: bool) -> None:
         """`expiry_ms` is the record's earliest expiry, or 0. `is_string` saves the search for pages."""
@@ -72,7 +72,8 @@ class ExpiryQueue:
         self._commits.put_meta(row, b"")
         if row < self.timers.first_row:
             self.timers.rewind(row)
-            self.on_earlier_timer()
+            for listener in self.on_earlier_timer:
+                listener()
 
     def take(self, before_ms: int) -> list[bytes]:
         """Return the next rows with a time before `before_ms`. Until they are removed, a restart repeats them."""

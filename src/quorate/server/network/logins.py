@@ -51,7 +51,7 @@ class PasswordThread:
 def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: str) -> Logins:
     """Return a `Logins` that accepts the users in `node`'s ring, and the user `default` with `password`, if set."""
     audit = Audit(scheduler, node.count)
-    node.admin.auto_replace.audit = partial(audit.action, "(auto-replace)", "")
+    node.admin.auto_replace.audit.append(partial(audit.action, "(auto-replace)", ""))
     logins = Logins(clock, scheduler, password or None, audit, PasswordThread(scheduler.deliver).run)
 
     def on_ring(_: object) -> None:

@@ -323,13 +323,7 @@ class Cluster:
     def _watch_rings(self, number: int, node: Node) -> None:
         """Record each ring that the node adopts, before the node's components see it."""
         keeper = node.rings
-        tell = keeper.on_adopted
-
-        def adopted() -> None:
-            self.rings.record_adoption(number, keeper.chain.confirmed)
-            tell()
-
-        keeper.on_adopted = adopted
+        keeper.on_adopted.insert(0, lambda: self.rings.record_adoption(number, keeper.chain.confirmed))
         self.rings.record_adoption(number, keeper.chain.confirmed)
 
     def _on_departure(self, machine: Machine) -> None:

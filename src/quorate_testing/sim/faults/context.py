@@ -239,8 +239,8 @@ def _has_votes_for(cluster: Cluster, number: int, keys: Sequence[bytes]) -> bool
     """True if this member still has its promises and accepted values for these `conflicts=none` keys."""
     machine = cluster.machines[number]
     if machine.votes_lost and machine.ready and machine.node is not None and cluster.has_ring_votes(number):
-        registers = machine.node.storage.registers
+        abstention = machine.node.router.abstention
         machine.votes_lost = any(
-            registers.abstains(key) or (key in machine.damaged and cluster.count_damaged_copies(key)) for key in keys
+            abstention.covers(key) or (key in machine.damaged and cluster.count_damaged_copies(key)) for key in keys
         )
     return not machine.votes_lost

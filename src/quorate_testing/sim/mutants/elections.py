@@ -12,6 +12,7 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.votes import RegisterVotes
+from quorate.replica.registers.abstention import Abstention
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.mutants.groups import DETECTING_CHECKS, WHY_ONLY_A_SCENARIO_FINDS_IT
 from quorate_testing.sim.mutants.patches import Patches
@@ -22,7 +23,7 @@ WHY_UNDETECTED: Final = "it delays requests, and harms no data; a scenario cover
 
 @mutant("After a power failure, a takeover always needs every voter.", ("heal",), unseen_because=WHY_UNDETECTED)
 def a_rebooted_voter_waits_for_ever(patches: Patches) -> None:
-    patches.replace(RegisterVotes, "_may_stop_waiting", lambda self, voters: False)
+    patches.replace(Abstention, "_may_stop_waiting", lambda self, voters: False)
 
 
 @mutant(
@@ -31,7 +32,7 @@ def a_rebooted_voter_waits_for_ever(patches: Patches) -> None:
     unseen_because=WHY_ONLY_A_SCENARIO_FINDS_IT,
 )
 def a_rebooted_voter_does_not_wait(patches: Patches) -> None:
-    patches.replace(RegisterVotes, "_may_stop_waiting", lambda self, voters: self._is_intact)
+    patches.replace(Abstention, "_may_stop_waiting", lambda self, voters: self.is_intact)
 
 
 @mutant(

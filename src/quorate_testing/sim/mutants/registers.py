@@ -10,7 +10,7 @@ from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.node.consistent.groups import executor
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.groups.loads import Loads
-from quorate.node.consistent.votes import RegisterVotes
+from quorate.replica.registers.abstention import Abstention
 from quorate.replica.registers.tail import ballot_for_entry
 from quorate.replica.registers.tail_store import TailStore
 from quorate.values.registers import register_values
@@ -108,4 +108,4 @@ def a_retry_is_a_write_of_its_own(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def a_replica_without_memory_votes(patches: Patches) -> None:
-    patches.replace(RegisterVotes, "abstains", lambda self, key: False)
+    patches.replace(Abstention, "covers", lambda self, key: False)

@@ -139,7 +139,7 @@ class Marks(Component):
 
     def _describe(self, replication: Replication, before: Standing | None) -> Standing:
         storage = self._storage
-        may_lack_entries = storage.tails.forgot or storage.tails.damaged or storage.emptied.votes_forgotten()
+        may_lack_entries = storage.tails.forgot or storage.tails.damaged or self._node.abstention.has_forgotten_votes()
         lacks_all = storage.emptied.affects_live_keys or (may_lack_entries and self._view.has_registers)
         unfilled = sorted(range(self._view.ring.partitions) if lacks_all else self._bootstrap.partitions)
         # Each change begins a segment, so a bootstrap's progress is recorded only once for each usual segment.

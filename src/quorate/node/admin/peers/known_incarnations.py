@@ -154,7 +154,7 @@ class Incarnations(Component):
         self._incarnations = [*stored.incarnations, node.storage.epochs.born][-INCARNATIONS_MAX:]
         self._disk_id = stored.disk or self._incarnations[0]
         self._peer_histories = {member: _PeerHistory(*met) for member, met in stored.met.items()}
-        self.on_restarted: Callable[[], None] = lambda: None
+        self.on_restarted: list[Callable[[], None]] = []
         """Called when a peer has a new incarnation, and has therefore lost whatever it kept only in memory."""
         self._attested_by_member: dict[int, bool] = {}
         """Maps each member that has sent a greeting to True if that member knows of no later incarnation of this
@@ -264,7 +264,8 @@ class Incarnations(Component):
         known = self._peer_histories.get(member)
         if known is None or known.incarnation != incarnation:
             if known is not None:
-                self.on_restarted()
+                for listener in self.on_restarted:
+                    listener()
             before = [] if known is None else [former for former in known.incarnations if former != incarnation]
             known = self._peer_histories[member] = _PeerHistory(
                 [*before, incarnation][-PEER_INCARNATIONS_MAX:], disk=disk

@@ -51,7 +51,7 @@ class Candidates(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._announcements: dict[str, tuple[Candidacy, float]] = {}
-        self.on_announcement: Callable[[bool], None] = lambda is_spare: None
+        self.on_announcement: list[Callable[[bool], None]] = []
         self.own_settings: Callable[[], ClientSettings] = dict
         """Returns this node's settings that clients depend on. Set by the server."""
 
@@ -70,7 +70,8 @@ class Candidates(Component):
         # A node with the name of a host starts that host's workers instead (`server.cluster.returning_host`).
         if not reply.refused and not known and not workers_of(members, message.name):
             self._record_announcement(message)
-            self.on_announcement(bool(message.spare_workers))
+            for listener in self.on_announcement:
+                listener(bool(message.spare_workers))
         answer(reply)
 
     def current_candidates(self) -> list[tuple[Candidacy, float]]:

@@ -64,7 +64,7 @@ class AutoReplacement(Component):
         self._candidates = candidates
         self._reconfiguration = reconfiguration
         self._status = status
-        self.audit: Callable[[str, str], None] = lambda command, result: None
+        self.audit: list[Callable[[str, str], None]] = []
         """Writes a line of the audit log. Set by the server."""
         self.find_living: Callable[[Sequence[int]], Awaitable[list[int]]] | None = None
         """Selects the disconnected members that show signs of life below the transport. Set by the server."""
@@ -76,7 +76,7 @@ class AutoReplacement(Component):
         self._clock_task = node.ports.tasks.add("silent-hosts", self._count_silence)
         self._life_task = node.ports.tasks.add("signs-of-life", self._check_life)
         self._task = node.ports.tasks.add("auto-replace", self._check)
-        candidates.on_announcement = self._on_announcement
+        candidates.on_announcement.append(self._on_announcement)
         self.on_ring()
 
     def on_ring(self) -> None:
@@ -231,10 +231,12 @@ class AutoReplacement(Component):
         commit = partial(self._reconfiguration.commit, takeover.change, preview.id, amend=mark)
         outcome = await Wait[TransfersDocument | Failure](commit)
         if isinstance(outcome, Failure):
-            self.audit(takeover.command, outcome.message)
+            for listener in self.audit:
+                listener(takeover.command, outcome.message)
             return outcome.message
         self._ports.count("auto_replacements")
-        self.audit(takeover.command, "ok")
+        for listener in self.audit:
+            listener(takeover.command, "ok")
         return ""
 
     async def _give_up(self, situation: Situation, step: SpareFailed) -> None:
@@ -244,7 +246,8 @@ class AutoReplacement(Component):
             return abort_plan(present)
 
         failure = await self._decisions.apply(abort)
-        self.audit("quorate abort", failure.message if failure else "ok")
+        for listener in self.audit:
+            listener("quorate abort", failure.message if failure else "ok")
         if failure is None:
             self._ports.count("spares_given_up")
             log.warning("the spare %s was given up, because it %s", step.spare, step.reason)

@@ -61,7 +61,7 @@ class ReplacingRound(SecondRound):
         copy = record_of_peer(report.held)
         if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
             raise PeerError("a peer sent an invalid conflict report for a large collection")
-        put.node.storage.pages.fetch(put.key, roots_of(copy.elements), member, lambda fetched: None)
+        put.node.storage.pages.source().fetch(put.key, roots_of(copy.elements), member, lambda fetched: None)
         return False
 
     def begin(self, put: ExtendedPut, body: bytes) -> None:

@@ -46,7 +46,7 @@ class Withdrawals(Component):
         self.own_state = DiskState.HEALTHY
         self.on_sibling_fault: list[Callable[[], None]] = []
         """Called when another worker of this host reports a faulty disk."""
-        self.on_withdrawn: Callable[[], None] = lambda: None
+        self.on_withdrawn: list[Callable[[], None]] = []
         """Called when this node withdraws, with each repeated notice, and when it returns."""
         self._task = node.ports.tasks.add("disk-notices", self._renew_notices)
         node.peers.dispatch.exempt.update([DiskNotice, *exempt])
@@ -60,7 +60,8 @@ class Withdrawals(Component):
     def announce(self, state: DiskState) -> None:
         """Set the state of this node's disk."""
         if DiskState.HUNG in (self.own_state, state):
-            self.on_withdrawn()
+            for listener in self.on_withdrawn:
+                listener()
         self.own_state = state
         self._send_notices()
         for member in [self._ports.number, *self._linked]:
@@ -125,7 +126,8 @@ class Withdrawals(Component):
             del self._notices[member]
             self._apply(member)
         if self.own_state is DiskState.HUNG:
-            self.on_withdrawn()
+            for listener in self.on_withdrawn:
+                listener()
         if self.own_state is not DiskState.HEALTHY:
             self._send_notices()
         elif not self._notices:

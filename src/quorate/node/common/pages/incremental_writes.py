@@ -112,4 +112,4 @@ def select_in_background(node: NodeContext, wanted: LongSelection, ends_ms: floa
         end(_BEING_SELECTED_FAILURE)
     else:
         node.ports.scheduler.call_later(patience_ms, lambda: end(_BEING_SELECTED_FAILURE))
-    node.storage.pages.select(wanted, end)
+    node.storage.pages.source().select(wanted, end)

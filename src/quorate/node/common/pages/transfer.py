@@ -72,10 +72,7 @@ class PageTransfer(Component):
         self.fetching: dict[bytes, dict[bytes, None]] = {}
         """For each storage key, the subtrees that its running fetch has completed."""
         self._disconnection_counts: dict[int, int] = {}
-        node.storage.page_merges.defer = self._defer_message
-        store.fetch = self.fetch
-        node.storage.page_merges.supply = self.supply
-        store.select = Selector(node.ports, store, node.storage.cold_reads, self._fetch_for_read).select
+        self.select = Selector(node.ports, store, node.storage.cold_reads, self._fetch_for_read).select
         node.peers.dispatch.register({PagesOffer: self._on_pages_offer, PagesRead: self._on_pages_ask})
         node.peers.dispatch.register({PagesAsk: self._on_pages_ask, PagesReply: node.peers.dispatch.on_reply})
 
@@ -125,7 +122,7 @@ class PageTransfer(Component):
 
         self.fetch(message.key, message.roots, member, done)
 
-    def _defer_message(self, member: int, message: PeerMessage, age_ms: float, missing: PagesMissing) -> None:
+    def defer(self, member: int, message: PeerMessage, age_ms: float, missing: PagesMissing) -> None:
         clock = self._ports.clock
         disconnections = self._disconnection_counts.get(member)
         came_ms = clock.monotonic_ms()
@@ -283,7 +280,7 @@ class PageTransfer(Component):
         elif self._read_only_mode.reason:  # Building a filtered tree (`replica.pages.selections`) writes pages.
             reply(Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}"))
         else:
-            self._page_store.select(missing, reply)
+            self.select(missing, reply)
 
     async def _load_from_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
         """Load the pages `ids` from disk. Returns True if this node stores their tree, so no peer need be asked."""

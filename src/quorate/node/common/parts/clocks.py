@@ -57,7 +57,7 @@ class Clocks:
         self.on_time_learned: list[Callable[[int], None]] = []
         """Called with the correction in ms, if this node turns out to have started with a wrong time."""
         self._task = ports.tasks.add("clock-check", self._check, ports.options.clock_check_interval_ms or None)
-        ports.clock.on_jump = self._on_jump
+        ports.clock.on_jump.append(self._on_jump)
         peers.dispatch.register({ClockAsk: self._on_ask, ClockReading: self._on_answer})
         if not self.is_agreed:
             self._clock.begin_doubt()

@@ -47,7 +47,7 @@ class RegisterGet(GetOperation):
         storage = self.node.storage
         if (
             self.key in storage.registers.syncing
-            or storage.registers.abstains(self.key)
+            or self.node.abstention.covers(self.key)
             or storage.tails.has_key(self.key)
         ):
             return self.tally.on_failed(own)

@@ -74,7 +74,7 @@ class Loads:
                 self._ever_complete_partitions.add((scheme, partition))
 
     def is_complete(self, key: bytes, scheme: int) -> bool:
-        return (scheme, key[0] << 8 | key[1]) in self._complete_partitions and not self._registers.abstains(key)
+        return (scheme, key[0] << 8 | key[1]) in self._complete_partitions and not self._node.abstention.covers(key)
 
     def is_catching_up(self) -> bool:
         """True if a partition still awaits its first comparison since startup, and enough voters are connected for
@@ -118,7 +118,7 @@ class Loads:
     async def _load(self, key: bytes, timeout_ms: int) -> list[int]:
         node, epoch, version = self._node, self.epoch, self._node.view.version
         placement, own = node.view.placement_of(key), node.ports.number
-        needed = len(placement.read_replicas) // 2 + self._registers.abstains(key)
+        needed = len(placement.read_replicas) // 2 + self._node.abstention.covers(key)
         try:
             digest = self._registers.stored(key).digest
         except StorageError:
@@ -158,7 +158,7 @@ class Loads:
             return
         reply = LoadReply(message.id, Status.NOT_READY)
         try:
-            if node.view.serves and not node.read_only_mode.broken and not self._registers.abstains(message.key):
+            if node.view.serves and not node.read_only_mode.broken and not self._node.abstention.covers(message.key):
                 held = self._registers.held(message.key)
                 reply = LoadReply(message.id, Status.OK, b"" if held.digest == message.digest else held.body)
         except StorageError:

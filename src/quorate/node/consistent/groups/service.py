@@ -111,7 +111,7 @@ class Groups:
         current ring.
         """
         node = self._node
-        return node.view.serves and not node.read_only_mode.broken and not node.storage.registers.has_forgotten()
+        return node.view.serves and not node.read_only_mode.broken and not node.abstention.covers_all()
 
     def can_vote(self) -> bool:
         """True if this node can act as a voter (`takes_part`), and has recovered every group's log that it may have

@@ -124,7 +124,7 @@ class BulkReads:
         storage = self._node.storage
         is_undecided = key in storage.registers.syncing or storage.tails.has_key(key)
         is_undecided = is_undecided or storage.tails.grants.may_serve_replaced_keys()
-        if is_undecided or storage.registers.abstains(key) or self._node.parts.bootstrap.may_lack_writes(key):
+        if is_undecided or self._node.abstention.covers(key) or self._node.parts.bootstrap.may_lack_writes(key):
             return None
         try:
             stored = storage.records.read_written(key)

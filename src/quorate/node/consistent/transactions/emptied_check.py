@@ -107,7 +107,7 @@ class EmptiedCheck(Component):
         self._ask_members(connected)
         if not self._is_evaluated and all(member in self._traces_by_member for member in connected):
             self._find_affected_buckets()
-        is_bootstrapped = not self._bootstrap.partitions and not note.votes_forgotten()
+        is_bootstrapped = not self._bootstrap.partitions and not self._node.abstention.has_forgotten_votes()
         if self._is_evaluated and self._is_clear and is_bootstrapped:
             self._drop_note()
         elif self._is_evaluated:  # During bootstrap, do not warn the operator about members that have yet to connect.

@@ -164,7 +164,7 @@ class SnapshotPins:
         except StorageError:
             return SnapshotReply(message.id, Status.FENCED)
         partitions = range(view.ring.partitions)
-        abstains = [one for one in partitions if storage.registers.abstains(storage_key(one, message.bucket, b""))]
+        abstains = [one for one in partitions if self._node.abstention.covers(storage_key(one, message.bucket, b""))]
         elsewhere = sorted({*abstains, *node.bootstrap.partitions})
         if storage.emptied.version or storage.withheld.given_up:
             elsewhere = list(partitions)

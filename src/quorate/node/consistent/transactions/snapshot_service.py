@@ -109,7 +109,7 @@ class SnapshotService:
         if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
             return True
         whole = [member for member, reply in replies.items() if not reply.unfilled]
-        if not (node.bootstrap.partitions or registers.abstains(storage_key(0, stored, b""))):
+        if not (node.bootstrap.partitions or node.abstention.covers(storage_key(0, stored, b""))):
             whole.append(self._ports.number)
         return not all(is_majority(one.sides or (one.write_replicas,), whole) for one in view.bucket(bucket).placements)
 

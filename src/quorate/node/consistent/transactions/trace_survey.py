@@ -76,6 +76,6 @@ class TraceSurvey(Component):
         registers, emptied = self._storage.registers, self._storage.emptied
         # A node that has lost its Paxos votes also counts as lacking writes: it must bootstrap again
         # (`node.consistent.votes`).
-        unfilled = bool(self._bootstrap.partitions) or registers.abstains(storage_key(0, DEFAULTS, b""))
+        unfilled = bool(self._bootstrap.partitions) or self._node.abstention.covers(storage_key(0, DEFAULTS, b""))
         traces = replace(registers.traced.traces(), emptied=emptied.version)
         return TracesReply(id, traces, unfilled or bool(emptied.notice))

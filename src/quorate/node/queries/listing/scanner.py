@@ -222,7 +222,7 @@ class Scanner:
 
     def _counts_as_vote(self, key: bytes) -> bool:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
-        return key not in self._storage.registers.syncing and not self._storage.registers.abstains(key)
+        return key not in self._storage.registers.syncing and not self._node.abstention.covers(key)
 
     def _entry_for_record(
         self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int, horizon_ms: int
@@ -261,8 +261,7 @@ class Scanner:
             return False
         names = [bucket] if bucket != ALL_BUCKETS else [DEFAULTS, *self._view.named()]
         return any(
-            self._view.bucket(name).uses_consensus
-            and self._storage.registers.abstains(storage_key(partition, name, b""))
+            self._view.bucket(name).uses_consensus and self._node.abstention.covers(storage_key(partition, name, b""))
             for name in names
         )
 

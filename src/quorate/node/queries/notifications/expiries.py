@@ -74,7 +74,7 @@ class ExpiryTimers:
         self._since_ms = 0
         """When the current period of listening began."""
         self._due_keys = node.storage.due_keys
-        self._due_keys.on_scrubbed = self._begin_scan
+        self._due_keys.on_scrubbed.append(self._begin_scan)
         self._streamer = RangeStreamer(node.parts)
         self._scan_since_ms = 0
         """The running scan adds the expiries after this time. 0 if none is running."""

@@ -507,7 +507,7 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
             trimmed = without_older(pages, record, since)
             store.commit(pages, trimmed)
         except LongSelection as wanted:
-            if await Wait[Failure | None](partial(store.select, wanted)) is not None:
+            if await Wait[Failure | None](partial(store.source().select, wanted)) is not None:
                 return None
         except StorageError as error:
             store.restore(error)

@@ -70,7 +70,7 @@ class Eviction(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self.announce: Callable[[bytes, bytes, Iterable[Event]], None] = lambda bucket, key, events: None
+        self.announce: list[Callable[[bytes, bytes, Iterable[Event]], None]] = []
         self._quotas = node.quotas
         self._queues: dict[SizeLimit, _Queue] = {}
         self._quotas.on_excess.append(node.ports.tasks.add("eviction", self._serve_each_limit).wake)
@@ -223,7 +223,8 @@ class Eviction(Component):
             self._quotas.count_freed(limit, victim.size_bytes)
         if is_deleted and not has_expired:
             self._quotas.count_eviction(name)
-            self.announce(name, key, [("e", b"evicted")])
+            for listener in self.announce:
+                listener(name, key, [("e", b"evicted")])
         return is_deleted or has_expired
 
 

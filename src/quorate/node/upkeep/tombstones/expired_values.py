@@ -82,7 +82,7 @@ class ExpiredValues(Component):
         self._queue = node.storage.due_keys.expiries
         self._streamer = RangeStreamer(node.parts)
         self._task = node.ports.tasks.add("expired-values", self._run_due_timers, self._queue.step_ms)
-        self._queue.on_earlier_timer = partial(self._task.wake, self._queue.step_ms)
+        self._queue.on_earlier_timer.append(partial(self._task.wake, self._queue.step_ms))
 
     async def _run_due_timers(self) -> float | None:
         if self._read_only_mode.reason or not self._view.serves or not self._peers.clocks.is_agreed:

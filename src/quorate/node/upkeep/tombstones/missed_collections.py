@@ -127,7 +127,7 @@ class MissedCollections(Component):
 
     def _may_be_restored(self) -> bool:
         """True if this store may have been restored: it has data, but is bootstrapping or may have lost Paxos votes."""
-        abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
+        abstains = self._node.abstention.covers(storage_key(0, DEFAULTS, b""))
         return (abstains or bool(self._bootstrap.partitions)) and not self._storage.trees.empty()
 
     @property

@@ -103,7 +103,7 @@ def test_voters_that_all_fail_as_leaders_back_off():
     cluster = group_cluster()
     cluster.drops = lambda sender, target, message: isinstance(message, LoadAsk)
     for node in cluster.nodes.values():
-        node.storage.registers.abstains = lambda key: True
+        node.router.abstention.covers = lambda key: True
     write_for(cluster, 12_000)
     assert write_for(cluster, 8_000) <= 2 * len(GROUP)
 
