@@ -221,6 +221,7 @@ sim: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs $(SEEDS) --seconds $(SECONDS) --faults default,hosts --report build/sim.json $(ARGS)
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 10 --faults "default,hosts,dead host")
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 4 --workload spares)
+	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 15 --workload clocks)
 
 sim-quick: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 30 --report build/sim-quick.json $(ARGS)

@@ -104,6 +104,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "one-fault",
             "claims",
             "spares",
+            "clocks",
             "peak",
         ]
     ),
@@ -118,6 +119,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "one-fault: every reply equals a single Redis's, while one host at a time is faulty. "
     "spares: the same, while faulty hosts are replaced automatically. "
     "claims: clients race for the same numbers, members and keys, under the same faults. "
+    "clocks: TTLs, locks and reads, while one host at a time has a wrong or stopped clock. "
     "peak: more requests than the nodes can serve, from clients that time out and retry.",
 )
 @click.option(

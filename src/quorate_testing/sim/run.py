@@ -62,6 +62,7 @@ from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.one_fault.claims import ClaimSimulation
 from quorate_testing.sim.one_fault.dead_hosts import SpareSimulation
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
+from quorate_testing.sim.one_fault.wrong_clocks import ClockSimulation
 from quorate_testing.sim.one_key.run import OneKeySimulation
 from quorate_testing.sim.peak.front_ends import start_idle_servers
 from quorate_testing.sim.peak.run import PeakSimulation
@@ -548,5 +549,6 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "one-fault": OneFaultSimulation,
     "claims": ClaimSimulation,
     "spares": SpareSimulation,
+    "clocks": ClockSimulation,
     "peak": PeakSimulation,
 }

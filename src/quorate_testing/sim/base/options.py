@@ -62,6 +62,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "one-fault",
         "claims",
         "spares",
+        "clocks",
         "peak",
     ] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
@@ -74,6 +75,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     reply equals a single Redis's, while one host at a time is faulty (`one_fault`). `spares`: the same, while
     faulty hosts are replaced automatically. `claims`: clients race for the same numbers, members and keys, under the
     same faults. `peak`: more requests than the nodes can serve, from clients that time out and retry (`peak`).
+    `clocks`: one host at a time has a wrong or stopped clock (`one_fault`).
     `one-key`: MULTIs and scripts on single always-writable keys (`one_key`)."""
     features: tuple[str, ...] = ()
     """The parts of the mixed, transactions or peak workload to run; empty: the seed chooses."""

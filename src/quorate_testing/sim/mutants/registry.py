@@ -48,6 +48,7 @@ MUTANT_MODULES: Final = (
     "several_keys",
     "one_fault",
     "one_key",
+    "clocks",
     "replacement",
     "overload",
     "history",
