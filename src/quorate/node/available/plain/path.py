@@ -21,7 +21,6 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.node.available.combined_writes import CombinedWrites
 from quorate.node.available.leases.requeue import Requeuer
-from quorate.node.available.multi_puts.deletes import reply_with_previous
 from quorate.node.available.plain.paged_puts import PagedPuts
 from quorate.node.available.plain.put import (
     ExtendedPut,
@@ -45,6 +44,7 @@ from quorate.node.available.retries.forwarded import (
     is_repeated_delete,
     may_repeat,
     policy_for,
+    reply_with_previous,
     with_delete_count,
     with_id,
 )
@@ -54,7 +54,6 @@ from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
 from quorate.values.pages.selections import LongSelection
 from quorate.values.requests import PutRequest
-from quorate.values.versions.shared_times import lists_writes
 
 
 class PlainPath(Path):
@@ -110,7 +109,7 @@ class PlainPath(Path):
         # 6. Remember this write and those that it replaces, to recognise their retries.
         if request.operation and placement.coordinates:
             node.storage.recent.record_write(put.key, request.operation, request.value, request.delete)
-        if made.result.context.ended and lists_writes(made.result.context.ended) and placement.coordinates:
+        if made.result.context.ended and repeats.has_replaced_writes(made.result.context) and placement.coordinates:
             node.storage.deduplication.record_replaced(put.key, found.record, decode_record(made.body))
         # 7. Store the record on w nodes. If they report versions that it missed, a second round begins at step 1.
         self._send(plain, plan, found, made)

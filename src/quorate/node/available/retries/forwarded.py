@@ -23,8 +23,8 @@ from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
-from quorate.dynamo.requests import PutReply, PutResult
-from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
+from quorate.dynamo.requests import GetResult, PutReply, PutResult
+from quorate.dynamo.versions.record import TOMBSTONE, Context, Record, decode_record, encode_record
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
@@ -202,3 +202,16 @@ def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Rec
 
 def _reply_with_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
     reply(replace(result, outcomes=(int(existed),)) if isinstance(result, PutResult) else result)
+
+
+def reply_with_previous(node: NodeContext, put: Put, record: Record | None) -> PutReply:
+    """Wrap the reply to a multi-put's delete, to add whether `record` had a value, and that record's version."""
+    reply = put.reply
+    found = result_of(record, put.key, node.ports.clock.wall_ms(), False)
+    outcomes = (int(found.found),)
+    before = GetResult(Context(found.context.clock), [])
+
+    def add_previous(result: PutResult | Failure) -> None:
+        reply(replace(result, outcomes=outcomes, before=before) if isinstance(result, PutResult) else result)
+
+    return add_previous

@@ -40,6 +40,7 @@ from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from quorate.values.versions.attempts import has_ended, has_lost
 from quorate.values.versions.contexts import without_unseen_rounds
 from quorate.values.versions.retention import TOO_MANY_RETRIES_ERROR, has_long_ended_list, is_full, is_long
+from quorate.values.versions.shared_times import lists_writes
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 
 CUT_OFF_TEXT: Final = (
@@ -171,3 +172,8 @@ def _is_cut_off(node: NodeContext, placement: Placement, request: PutRequest) ->
     if not placement.coordinates or 1 + sum(map(peers.usable, placement.other_read_replicas)) < needed:
         return True
     return any(sum(map(peers.usable, far)) < replicas_to_overlap(len(far), bucket.w, bucket.w) for far in placement.far)
+
+
+def has_replaced_writes(context: Context) -> bool:
+    """True if the put that returned `context` lists writes whose retries must be recognised."""
+    return lists_writes(context.ended)
