@@ -394,7 +394,7 @@ class Simulation:
         for number in self.cluster.awaited_members():
             machine = self.cluster.machines.get(number)
             if machine is not None and machine.ready and machine.node is not None:
-                machine.node.admin.transfers(found.append)
+                machine.node.admin.progress.transfers(found.append)
                 self.advance(3_000)
                 return found
         return "no member is running"

@@ -33,7 +33,6 @@ from quorate.interface.calls.maintenance import RepairDocument, ShowRepair, Star
 from quorate.interface.calls.members import (
     AbortChange,
     CommitChange,
-    ForceCost,
     ForceRemoval,
     ListMembers,
     PlanChange,
@@ -54,6 +53,7 @@ from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.reports.buckets import show_properties
 from quorate.interface.reports.documents import (
     ClusterDocument,
+    ForceCost,
     Measurements,
     MemberDocument,
     MembersDocument,

@@ -68,7 +68,6 @@ class AdminCommands:
         self.epochs = ring_service.bucket_epochs
         self.plans = ring_service.reconfiguration
         self.progress = ring_service.progress
-        self.transfers = self.progress.transfers
         self.levels = ring_service.levels
         self.secrets = ring_service.secrets
         self.users = ring_service.users
