@@ -17,7 +17,7 @@ class Difference:
 
 KNOWN_DIFFERENCES = [
     Difference(
-        "`SET … NX`, `SET … XX`, `SETNX`, `MSETNX`, `HSETNX`, `RENAMENX`, `EXPIRE … NX`, `XX`, `GT`, `LT`",
+        "`SET … NX`, `SET … XX`, `SETNX`, `MSETNX`, `HSETNX`, `RENAMENX`",
         """
         SET key value NX
         SET key value XX
@@ -25,9 +25,6 @@ KNOWN_DIFFERENCES = [
         SETNX key value
         HSETNX key field value
         RENAMENX key key
-        EXPIRE key lifetime NX
-        EXPIRE key lifetime GT
-        PEXPIREAT key unix_ms XX
         """,
         conditional=True,
     ),

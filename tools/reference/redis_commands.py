@@ -32,7 +32,8 @@ _GROUPS: Final = {
     "cluster": "Cluster",
 }
 _NOTES: Final = (
-    ("`SET`, `DELEX`, `EXPIRE` and its variants", "Conditions, such as `NX`, `XX` and `IFEQ`, are refused."),
+    ("`EXPIRE` and its variants, with a condition", "It needs a majority of the key's replicas."),
+    ("`SET`, `DELEX`", "Conditions, such as `NX`, `XX` and `IFEQ`, are refused."),
     ("`BITFIELD`, `BITOP`", "`SET`, `INCRBY`, and a destination that is also a source are refused."),
     ("`GET`", "Returns the latest [sibling](../build/keys.md#siblings)."),
     ("`INCR` and its variants",

@@ -260,7 +260,7 @@ def test_without_a_majority_a_pipeline_loses_only_the_commands_that_need_one() -
         [("EVAL", "redis.call('INCR', KEYS[1]) redis.call('INCR', 'b:other')", 1, KEY)],
         [("EVAL", "redis.call('RPUSH', KEYS[1], 1)", 1, KEY)],
         multi(f"INCR {KEY}", f"KV.GET {KEY}"),
-        multi(f"INCR {KEY}", f"EXPIRE {KEY} 5 NX"),
+        multi("SET b:other 1", f"SET {KEY} 1", f"EXPIRE {KEY} 5 NX"),
         [f"WATCH {KEY}"],
     ],
 )
@@ -268,6 +268,22 @@ def test_what_one_key_cannot_do_is_refused_and_changes_nothing(commands: list[Co
     client = Cluster().client(2)
     assert isinstance(client.pipeline(*commands)[-1], Exception)
     assert client.call("EXISTS", KEY, "b:other") == 0
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("write", [f"INCR {KEY}", f"HSET {KEY} f v", f"SET {KEY} v"])
+def test_a_conditional_expire_sets_the_ttl_of_a_window_once(write: str) -> None:
+    """Rails' counters and rate limits send an increment and EXPIRE NX in one pipeline."""
+    cluster = Cluster()
+    client = cluster.client(2)
+    assert client.pipeline(f"EXPIRE {KEY} 100 NX", write, f"EXPIRE {KEY} 100 XX")[::2] == [0, 0]
+    replies = cluster.race(3, [(node, [f"EXPIRE {KEY} 100 NX"]) for node in cluster.nodes])
+    assert sum(map(sum, replies)) == 1
+    cluster.world.run(10_000)
+    lines = [f"EXPIRE {KEY} {rest}" for rest in ("100 NX", "50 GT", "200 LT")]
+    assert [client.call(*line.split()) for line in lines] == [0, 0, 0] and client.call("TTL", KEY) == 90
+    assert client.pipeline(*multi(f"EXPIRE {KEY} 200 GT", f"TTL {KEY}"))[-1] == [1, 200]
+    assert client.call("EXPIRE", KEY, -1, "LT") == 1 and client.call("EXISTS", KEY) == 0
 
 
 def test_a_multi_neither_hides_nor_destroys_siblings() -> None:

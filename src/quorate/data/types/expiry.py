@@ -5,7 +5,7 @@ A value that is written concurrently with such a change keeps its own TTL.
 
 from __future__ import annotations
 
-from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session, put_at_leader
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.data.types import elements, generic, strings
@@ -28,8 +28,6 @@ def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWA
 
     Returns whether the key exists and meets the conditions.
     """
-    if conditions:
-        require_no_conflicts(session.store, [key])
     now_ms = session.now_ms()
     if expiry_ms <= now_ms and not conditions:
         return then(generic.delete(session, [key]), bool)

@@ -222,7 +222,6 @@ def test_conditional_commands_compare_by_value_or_by_digest() -> None:
         ["HSETNX", "b:k", "f", "v"],
         ["DELEX", "b:k", "IFEQ", "x"],
         ["RENAMENX", "k", "b:k"],
-        ["EXPIRE", "b:k", "1", "NX"],
     ],
 )
 def test_an_always_writable_bucket_refuses_conditional_commands(arguments: list[str]) -> None:

@@ -164,7 +164,6 @@ def test_adding_and_then_removing_an_element_counts_as_a_write_for_watch(
         ("EVAL", "return 1", 2, "k", "l"),
         ("SET", "k", 1, "NX"),
         ("HSETNX", "k", "a", 1),
-        ("EXPIRE", "k", 5, "NX"),
         ("RPUSH", "k", 1),
         ("BLPOP", "k", 1),
         ("KV.PUT", "k", 1, "IF", "ABSENT"),

@@ -166,7 +166,6 @@ def test_set_with_keepttl_keeps_the_existing_ttl() -> None:
         (["SET", "k", "v", "FOO"], "unknown option 'FOO'"),
         (["SETEX", "k", "-1", "v"], "invalid expire time"),
         (["MSET", "a", "1", "b"], "wrong number of arguments"),
-        (["EXPIRE", "k", "10", "NX"], "quorate bucket set default conflicts=none"),
         (["EXPIRE", "k", "soon"], "must be an integer"),
         (["DEL", "a", "k" * 4097], "a key has at most 4096 bytes"),
         (["SELECT", "16"], "DB index is out of range"),

@@ -13,11 +13,13 @@ from quorate.api.arguments import Convert, integer_option, parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE
+from quorate.api.resp.one_key import run_on_one_key
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_options
-from quorate.api.resp.traits import has_option, only_if
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.data.events import writes
 from quorate.data.session import Operation
+from quorate.data.transactions.one_key import Access
 from quorate.data.transactions.overwrites import Step
 from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, expiry_after, ttl_until
 from quorate.data.types import expiry, strings
@@ -85,7 +87,6 @@ def _parse_expiry(call: Call, arguments: list[bytes], unit_ms: int, absolute: bo
 
 
 def _steps_of_expire(unit_ms: int, absolute: bool, call: Call, arguments: list[bytes]) -> list[Step]:
-    _parse_expire_conditions(arguments[3:])  # Valid ones have aborted the MULTI.
     return [ExpiryRequest(*call.key(arguments[1]), max(1, _parse_expiry(call, arguments, unit_ms, absolute)))]
 
 
@@ -98,6 +99,8 @@ def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
         key = call.key(arguments[1])
         conditions = _parse_expire_conditions(arguments[3:]) if len(arguments) > 3 else 0
         expiry_ms = _parse_expiry(call, arguments, unit_ms, absolute)
+        if conditions and call.coordinates_edits(key) and call.store.level() >= LEVEL_0_17:
+            return run_on_one_key(call, key, lambda inside: run(inside, arguments), Access.UPDATE)
         return then(expiry.expire_at(call, key, expiry_ms, conditions), replies.integer)
 
     return run
@@ -137,9 +140,6 @@ _expiretime: Final = partial(show_ttl, shown=lambda expiry_ms, _: (expiry_ms + 5
 _pexpiretime: Final = partial(show_ttl, shown=lambda expiry_ms, _: expiry_ms)
 
 
-_IF_CONDITIONAL: Final = only_if(has_option(3, b"NX", b"XX", b"GT", b"LT"))
-
-
 COMMANDS = [
     on_key("ttl", _ttl, 2, 2, "Seconds until the value expires", READ, _GROUP, is_short=True),
     on_key("pttl", _pttl, 2, 2, "Milliseconds until the value expires", READ, _GROUP, is_short=True),
@@ -154,7 +154,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         is_short=True,
-        consensus=_IF_CONDITIONAL,
         events=writes("g", b"expire"),
         is_one_put=True,
         joins_batches=True,
@@ -170,7 +169,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         is_short=True,
-        consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
         overwrite_steps=partial(_steps_of_expire, 1, False),
@@ -184,7 +182,6 @@ COMMANDS = [
         "Set a key's expiry in Unix seconds",
         WRITE,
         _GROUP,
-        consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
         overwrite_steps=partial(_steps_of_expire, 1000, True),
@@ -198,7 +195,6 @@ COMMANDS = [
         "Set a key's expiry in Unix milliseconds",
         WRITE,
         _GROUP,
-        consensus=_IF_CONDITIONAL,
         is_one_put=True,
         joins_batches=True,
         overwrite_steps=partial(_steps_of_expire, 1, True),

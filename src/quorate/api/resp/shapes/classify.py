@@ -71,7 +71,8 @@ class ShapeFinder:
     def _overwrites(self, command: Command, arguments: list[bytes], keys: list[Key]) -> bool:
         overwrites = command.traits.get("overwrites")
         if overwrites is None:
-            return "overwrite_steps" in command.traits and keys[0] in self._overwritten
+            has_condition = len(arguments) > 3  # As in EXPIRE key seconds NX.
+            return "overwrite_steps" in command.traits and not has_condition and keys[0] in self._overwritten
         self._overwritten.update(keys)
         return overwrites if isinstance(overwrites, bool) else overwrites(arguments)
 
