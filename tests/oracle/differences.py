@@ -30,10 +30,10 @@ KNOWN_DIFFERENCES = [
     ),
     Difference("`MULTI`"),
     Difference(
-        "`WATCH`, scripts, lists, streams, blocking commands, changes of bits",
+        "`WATCH`, scripts on several keys, lists, streams, blocking commands, changes of bits",
         """
         WATCH key
-        EVAL value 1 key
+        EVAL value 2 key {t}other
         LPUSH key value
         LRANGE key 0 -1
         XADD key * value value

@@ -684,9 +684,9 @@ class Bucket(Generic[Written, Read]):
         """Return the map of fields and values under `key`, which Redis calls a hash."""
         return Map(self._calls, self._name, key, codec or self._codec)
 
-    def set(self, key: Key, *mistaken: object) -> Set:
+    def set(self, key: Key, *mistaken: object, **options: object) -> Set:
         """Return the set under `key`."""
-        if mistaken:
+        if mistaken or options:
             raise TypeError("set(key) returns the set under a key. To store a value, call put(key, value)")
         return Set(self._calls, self._name, key)
 

@@ -281,8 +281,8 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         """Return a lock on the key `name`, which expires after `ttl` seconds. The bucket must have `conflicts=none`."""
         return Lock(self._inner.lock(name, ttl, timeout))
 
-    def set(self, key: Key, *mistaken: object) -> Set:
-        return Set(self._inner.set(key, *mistaken))
+    def set(self, key: Key, *mistaken: object, **options: object) -> Set:
+        return Set(self._inner.set(key, *mistaken, **options))
 
 
 TypedBucket: TypeAlias = Bucket[Written, Written | None]

@@ -232,7 +232,8 @@ def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, ske
     cluster.world.run(3)
     cluster.call(first, on_numbered_key(0, f"{meanwhile}; wait 3"))
     if forgets:
-        cluster.nodes[second].storage.arrivals.__init__()
+        node = cluster.nodes[second]
+        node.storage.arrivals.__init__(node.bootstrap.may_lack_writes)
     cluster.held[second, third].clear()
     cluster.release(second, third)
     cluster.release(third, second)

@@ -30,7 +30,7 @@ class TransferScenario:
         options = SimOptions(workload="transactions", faults=(), nodes=7, regions=1, durability="os")
         self.simulation = simulation = TransactionSimulation(1, options)
         self.cluster, self.table = simulation.cluster, simulation.load.table
-        self.table.buckets = list(BUCKETS)  # The seed may have replaced "ledger" by a database.
+        self.table.buckets = sorted({*BUCKETS, *self.table.buckets})  # The seed may have replaced "ledger".
         simulation.boot()
         self.primary_key, self.other_key = next(
             (one, other)

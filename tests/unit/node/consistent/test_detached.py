@@ -54,9 +54,9 @@ def test_disks_copied_at_different_times_are_repaired_against_each_other_before_
         cluster.join(node)
     cluster.world.run(8_000)
     cluster.join(second)
-    registers = [cluster.nodes[node].storage.registers for node in (first, third)]
+    abstentions = [cluster.nodes[node].router.abstention for node in (first, third)]
     for _ in range(60_000):
-        if not any(store.abstains(stored_key(cluster, b"k")) for store in registers):
+        if not any(one.covers(stored_key(cluster, b"k")) for one in abstentions):
             break
         cluster.world.run(1)
     assert put(cluster, first, b"3").done

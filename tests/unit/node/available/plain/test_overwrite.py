@@ -39,6 +39,6 @@ def test_an_overwrite_gives_the_same_record_with_and_without_preparation(monkeyp
         request = replace(request, delete=rng.random() < 0.3)
         settings = (rng.choice([0, 1000]), rng.random() < 0.5)
         with monkeypatch.context() as patches:
-            patches.setattr(drafts, "_leaves_nothing", lambda record, draft: False)
+            patches.setattr(drafts, "_overwrite_simply", lambda record, draft, now_ms: False)
             expected = general.coordinate(KEY, found, request, *settings)
         assert fields(fast.coordinate(KEY, found, request, *settings)) == fields(expected)
