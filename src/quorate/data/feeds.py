@@ -33,8 +33,9 @@ from quorate.interface.store import Store
 from quorate.values.indexes.declarations import feed_in
 
 STALE_CURSOR_ERROR: Final = (
-    f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN_ADVICE}"
+    f"the bucket was deleted or replaced, or the cursor is from another feed or cluster. {START_AGAIN_ADVICE}"
 )
+_CLUSTER_ID_CHARACTERS: Final = 8
 
 Event = Literal["set", "del", "expired"]
 
@@ -83,8 +84,10 @@ async def changes(
         session.database.clock.monotonic_ms(),
     )
     start = Cursor(*identity, now_ms, {}) if cursor in ("", NOW) else feed_protocol.decode_cursor(cursor)
-    if (start.feed, start.bucket_epoch) != identity:
+    cluster = node.ring().cluster_id[:_CLUSTER_ID_CHARACTERS]
+    if (start.feed, start.bucket_epoch) != identity or start.cluster not in ("", cluster):
         raise CallerError(STALE_CURSOR_ERROR)
+    start = replace(start, cluster=cluster)
     members = {member.number for member in node.ring().members}
     positions = (is_partial and start.ahead) or start.positions
     asked = replace(start, positions={number: at for number, at in positions.items() if number in members})

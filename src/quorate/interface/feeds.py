@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 from xxhash import xxh3_64_digest
 
 from quorate.base.errors import CallerError
@@ -67,6 +68,9 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     ahead: Positions = {}
     """The positions reached by partial results, for which too few replicas answered. Such results may skip keys, so the
     next complete result resumes at `positions` instead."""
+    cluster: str = ""
+    """The start of the cluster's id, because `quorate detach` makes a cluster with the same feeds. Empty in cursors of
+    Quorate 0.16 and earlier."""
 
 
 class FeedRequest(msgspec.Struct, frozen=True):
@@ -116,7 +120,7 @@ def advance_cursor(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes],
         positions[member] = listed.end if unread is None else Position(listed.end.run, unread.number - 1)
         if unread is not None or listed.more:
             complete_ms, more = min(complete_ms, (unread or listed.entries[-1]).time_ms), True
-    return Cursor(cursor.feed, cursor.bucket_epoch, max(cursor.complete_ms, complete_ms), positions), more
+    return replace(cursor, complete_ms=max(cursor.complete_ms, complete_ms), positions=positions, ahead={}), more
 
 
 class DuplicateFilter:

@@ -88,7 +88,7 @@ def feed_in(indexes: Sequence[Index]) -> Index | None:
     return next((index for index in indexes if index.is_feed), None)
 
 
-def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, version: int) -> IndexTable:
+def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, cluster_id: str, version: int) -> IndexTable:
     """The declarations of all buckets after a change, for the ring with this `version`. Raises `CallerError`."""
     bucket = change.bucket
     check_bucket_name(bucket)
@@ -96,7 +96,8 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
     for index in change.create:
         index.check()
         # The ring version alone would not make the id unique: after `quorate force`, two rings can share a version.
-        number = xxh3_64_intdigest(msgspec.msgpack.encode((version, bucket, index)))
+        # Neither may a restored cluster repeat the id of the lost one's feed, or it would accept that feed's cursors.
+        number = xxh3_64_intdigest(msgspec.msgpack.encode((cluster_id, version, bucket, index)))
         existing = kept.setdefault(index.name, replace(index, id=number))
         if not existing.is_like(index):
             described = f": it is a {existing.type} index on {existing.field!r}" if existing.field else ""

@@ -100,7 +100,9 @@ class IndexService(Component):
     async def _apply_index_change(self, change: IndexChange) -> IndexesDocument | Failure:
         def following(present: ClusterMetadata) -> ClusterMetadata:
             ring = replace(present.ring, version=present.ring.version + 1)
-            return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
+            return replace(
+                present, ring=ring, used_indexes=changed(present.indexes, change, ring.cluster_id, ring.version)
+            )
 
         is_repeat = self._changes_nothing(change)
         failure = await self._decisions.apply(following, lambda: self._changes_nothing(change))

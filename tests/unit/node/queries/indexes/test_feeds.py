@@ -7,11 +7,14 @@ from typing import Any
 
 import pytest
 from hiredis import ReplyError
+from msgspec.structs import replace
 
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
+from quorate.interface.feeds import decode_cursor, encode_cursor
 from quorate.interface.membership import Join
+from quorate.values.indexes.declarations import changed, feed_change
 from quorate.values.step_types import Apply
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.transaction_cluster import TransactionCluster
@@ -303,3 +306,20 @@ def test_deleting_an_expired_value_adds_no_change_or_event(conflicts: Any) -> No
     assert all(b"ttl" in body for body in cluster.bodies(b"k"))
     assert reader.catch_up() == {}
     assert [reply[2] for reply in listener.replies() if reply[0] == b"message"] == [b"set", b"expired"]
+
+
+def test_a_restored_cluster_gives_its_feed_another_id() -> None:
+    lost, restored = (changed({}, feed_change(b"b", on=True), cluster_id, 2)[b"b"][0] for cluster_id in "12")
+    assert lost.id != restored.id
+
+
+@pytest.mark.parametrize(("cluster_id", "is_refused"), [("another", True), ("", False)])
+def test_a_cursor_is_refused_if_it_names_another_cluster(cluster_id: str, is_refused: bool) -> None:
+    cluster = MembershipCluster()
+    enable_feed(cluster)
+    reader = FeedReader(cluster)
+    reader.catch_up()
+    cursor = decode_cursor(reader.cursor)
+    assert cursor.cluster
+    reader.cursor = encode_cursor(replace(cursor, cluster=cluster_id))
+    assert isinstance(reader.page(), ReplyError) == is_refused
