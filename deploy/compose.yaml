@@ -64,7 +64,7 @@ services:
         while :; do
           echo "$$BACKUP_KEY" | quorate backup "$$BACKUP_TO" --keep "$$BACKUP_KEEP" "$$@" \
             $${BACKUP_KEY:+--key-file=/dev/stdin}
-          case $$? in 0 | 5 | 8) sleep 86400 ;; *) sleep 600 ;; esac
+          case $$? in 0 | 5 | 8 | 9) sleep 86400 ;; *) sleep 600 ;; esac
         done
     environment:
       QUORATE_NODE: n1:7400,n2:7400,n3:7400

@@ -55,6 +55,7 @@ backup:
   # The Secret whose `backup.key` encrypts the backups. Only the CronJob mounts it. Default: no encryption.
   keySecret: ""
   schedule: "0 3 * * *"
+  # A number of backups, or a period such as 30d.
   keep: 7
   # From the next backup on, the nodes also archive their changes, so that any second can be restored.
   # To turn that off again, also run `quorate backup stop-history`.

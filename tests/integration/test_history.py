@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -88,7 +89,7 @@ def test_a_history_outlasts_its_destination_its_shipper_and_its_node(make_cluste
     outage_s = next_second()
     eventually("the outage is reported", lambda: "is missing" in history_of(cluster)["problem"])
     assert b"is interrupted" in cluster.cli("status").stdout
-    assert history_of(cluster)["latest_s"] < outage_s
+    assert (history_of(cluster)["latest_s"] or 0) < outage_s
     killed = shipper_of(cluster)
     os.kill(killed, signal.SIGKILL)
     eventually("the shipper is restarted", lambda: shipper_of(cluster) not in (0, killed))
@@ -227,3 +228,67 @@ def test_dynamodb_reports_the_real_window_and_names_a_restore_that_works(make_cl
     assert cluster.document("status")["echoed_options"]["point_in_time_recovery"] == []
     cluster.output("backup", "stop-history")
     assert recovery() == {"PointInTimeRecoveryStatus": "DISABLED"}
+
+
+@pytest.mark.slow
+def test_a_dead_host_ends_the_history_only_of_buckets_that_tolerate_none(make_cluster, tmp_path):
+    cluster, backups = make_cluster(3, patient=True), str(tmp_path / "backups")
+    cluster.output("bucket", "set", "orders", "conflicts=none", "--yes")
+    cluster.output("bucket", "set", "carts", "r=1", "w=1", "--yes")
+    good = cluster.document("backup", backups, "--history")["id"]
+    cluster.kill(3)
+    next_second()
+    command(cluster, "MSET", "orders:1", "paid", "orders:2", "paid")
+    command(cluster, "SET", "carts:ann", "tea")
+    second = next_second()
+    await_second(cluster, second)
+    history = history_of(cluster)
+    assert history["incomplete_buckets"] == ["carts"] and 0 < history["complete_s"] < second
+    assert b"except bucket carts" in b" ".join(cluster.cli("status").stdout.split())
+    partial = [json.loads(cluster.cli("backup", backups, "--keep", "1", "--json").stdout) for _ in range(2)]
+    assert partial[1]["incomplete_buckets"] == ["carts"] and partial[1]["removed"] == [partial[0]["id"]]
+    assert json.loads(run_cli("backup", "list", backups, "--json").stdout)[0]["id"] == good
+    assert run_cli("backup", "verify", backups).returncode == 9
+    cluster.kill(1, 2)
+
+    other = make_cluster(1, patient=True)
+    restored = other.cli("restore", backups, "--to", "latest", "--yes")
+    assert restored.returncode == 9 and b"carts may lack" in b" ".join(restored.stderr.split())
+    assert command(other, "MGET", "orders:1", "orders:2") == [b"paid", b"paid"]
+    for name, source in (("second", ["--to", str(second)]), ("backup", ["--id", partial[1]["id"]])):
+        other.output("restore", backups, *source, "--bucket", "orders", "--as", name)
+        assert other.cli("restore", backups, *source, "--bucket", "carts", "--as", "refused").returncode
+        assert (command(other, "GET", f"{name}:1"), command(other, "GET", "refused:ann")) == (b"paid", None)
+
+
+@pytest.mark.slow
+def test_a_restore_falls_back_to_an_earlier_backup_and_reports_writes_beyond_a_gap(make_cluster, tmp_path):
+    cluster, backups = make_cluster(1, patient=True), tmp_path / "backups"
+    for value in ("first", "second"):
+        command(cluster, "SET", "carts:ann", value)
+        latest = cluster.document("backup", str(backups), "--history", "--full")["id"]
+    for value in ("third", "lost", "beyond the gap"):
+        command(cluster, "SET", "carts:ann", value)
+        await_second(cluster, next_second())
+        if value == "third":
+            before_gap = set(backups.glob("history/n1/*.segment"))
+        elif value == "lost":
+            gap = set(backups.glob("history/n1/*.segment")) - before_gap
+    table = max((backups / latest).rglob("*.sst"), key=lambda one: one.stat().st_size)
+    table.write_bytes(bytes(64) + table.read_bytes()[64:])
+    restore = ["restore", str(backups), "--to", "latest", "--bucket", "carts", "--as"]
+    cluster.output("backup", "stop-history")
+    cluster.output(*restore, "whole")
+    for segment in gap:
+        segment.unlink()
+    assert cluster.cli(*restore, "early").returncode == 9
+    assert command(cluster, "MGET", "whole:ann", "early:ann") == [b"beyond the gap", b"third"]
+
+
+@pytest.mark.slow
+def test_status_stops_naming_a_second_when_the_backup_is_removed(make_cluster, tmp_path):
+    cluster, backups = make_cluster(1, patient=True), tmp_path / "backups"
+    shutil.rmtree(backups / cluster.document("backup", str(backups), "--history")["id"])
+    for segment in backups.glob("history/n1/*.segment"):
+        segment.unlink()
+    eventually("the loss is noticed", lambda: history_of(cluster)["latest_s"] is None)

@@ -78,7 +78,12 @@ def text() -> str:
         tls=_object(secret=_TEXT),
         users=_list(_object("name", "secret", name=_TEXT, secret=_TEXT, read=buckets, write=buckets, admin=_FLAG)),
         backup=_object(
-            url=_TEXT, secret=_TEXT, keySecret=_TEXT, schedule=_TEXT, keep=_integer(1), history={"type": "boolean"}
+            url=_TEXT,
+            secret=_TEXT,
+            keySecret=_TEXT,
+            schedule=_TEXT,
+            keep={"type": ["integer", "string"], "minimum": 1, "pattern": "^[0-9]+[hd]?$"},
+            history={"type": "boolean"},
         ),
         serviceAccountName=_TEXT,
         podMonitor=_object(secret=_TEXT, labels=_map(_TEXT)),

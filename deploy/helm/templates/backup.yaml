@@ -16,13 +16,13 @@ spec:
       backoffLimit: 2
       # A job that hangs must not block the next day's.
       activeDeadlineSeconds: 72000
-      # The backup is good after exit codes 5 (a node is down) and 8 (--keep or --history failed), so do not retry.
+      # There is a backup after exit codes 5 and 9 (a node is down) and 8 (--keep or --history failed), so do not retry.
       podFailurePolicy:
         rules:
-          - {action: FailJob, onExitCodes: {operator: In, values: [5, 8]}}
+          - {action: FailJob, onExitCodes: {operator: In, values: [5, 8, 9]}}
       template:
         spec:
-          {{- $args := list "backup" .url (printf "--keep=%d" (int .keep)) }}
+          {{- $args := list "backup" .url (printf "--keep=%v" .keep) }}
           {{- if .history }}
           {{- $args = append $args "--history" }}
           {{- end }}

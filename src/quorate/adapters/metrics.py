@@ -401,8 +401,10 @@ SERIES: tuple[Series, ...] = (
            "When the last good backup began, in seconds since 1970; absent before the first. Survives restarts.",
            lambda facts: facts.report.get("last_backup_s")),
     _gauge("quorate_history_latest_seconds",
-           "The latest second that `restore --to` can load, in seconds since 1970, or 0. Absent without a history.",
-           lambda facts: (facts.report["history"]["latest_s"] or 0) if "history" in facts.report else None),
+           "The latest second that `restore --to` can load for all buckets, in seconds since 1970, or 0. Absent "
+           "without a history.",
+           lambda facts: facts.report["history"].get("complete_s", facts.report["history"]["latest_s"] or 0)
+           if "history" in facts.report else None),
     _gauge("quorate_history_spool_bytes", "Changes that wait on this node's disk to be archived.",
            lambda facts: facts.report.get("history", {}).get("spooled_bytes")),
     _counter("quorate_auto_replacements_total", "auto_replacements",

@@ -96,7 +96,7 @@ def test_systemd_accepts_the_units(tmp_path: Path) -> None:
 def test_the_backup_timer_works_through_any_address_of_its_host(node: str, hosts: list[str], tmp_path: Path) -> None:
     name, *arguments = run_backup_unit("echo", tmp_path, QUORATE_NODE=node)
     options = create_command.make_context(name, arguments).params
-    assert (name, options["folder"], options["keep"]) == ("backup", Path(unit_setting("ReadWritePaths")[1:]), 7)
+    assert (name, options["folder"], options["keep"].backups) == ("backup", Path(unit_setting("ReadWritePaths")[1:]), 7)
     assert list(map(parse_address, options["node"].split(","))) == [(host, 7400) for host in hosts]
 
 

@@ -26,22 +26,32 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError, Unavailable
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
-from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
+from quorate.cli.exit_codes import ERROR, INCOMPLETE, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document, show_message, show_table, size_text
 from quorate.cli.recovery import history
 from quorate.cli.recovery.history import Confirmation, Window
+from quorate.cli.recovery.keep import Keep, keep_option
 from quorate.cli.recovery.key_file import key_file_option, new_key_command, read_keys, refuse_key_in
 from quorate.cli.recovery.verification import open_archive, verified_backup
-from quorate.interface.backups.backups import ID_FORMAT, KEPT_BACKUPS_MAX
-from quorate.interface.backups.coverage import replication_of, straddles_conversion, uncovered_partitions
+from quorate.interface.backups.backups import ID_FORMAT
+from quorate.interface.backups.coverage import (
+    buckets_text,
+    buckets_with,
+    fragile_rules,
+    replication_of,
+    straddles_conversion,
+    uncovered_partitions,
+    uncovered_rules,
+)
 from quorate.interface.calls.backups import (
     CheckEncrypted,
     PartStatus,
@@ -57,6 +67,7 @@ from quorate.metadata.plans.region_changes import buckets_not_in_region
 from quorate.server.backups.encryption import BackupKey, require_library
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Archive, Backup, decode_metadata, read_existing
+from quorate.server.backups.verdicts import incomplete_buckets
 
 CONCURRENT_NODES_MAX: Final = 1_024
 """Up to this many nodes are contacted concurrently, so that their copies are from nearly the same time."""
@@ -110,7 +121,7 @@ class _BackupGroup(click.Group):
     "backup",
     cls=_BackupGroup,
     context_settings={"ignore_unknown_options": True},
-    subcommand_metavar="DEST [--keep N] | COMMAND DEST",
+    subcommand_metavar="DEST [--keep N|AGE] | COMMAND DEST",
     epilog="\b\nExamples:\n  quorate backup /backups --keep 7\n  quorate backup list s3://acme/quorate --json\n"
     "  quorate backup verify /backups",
 )
@@ -140,12 +151,7 @@ backup_command.add_command(history.stop_history_command)
     epilog="\b\nExample:\n  quorate backup /backups --keep 7",
 )
 @folder_argument
-@click.option(
-    "--keep",
-    type=click.IntRange(1, KEPT_BACKUPS_MAX),
-    metavar="N",
-    help="Afterwards, remove the backups before the latest N good ones.",
-)
+@keep_option
 @click.option(
     "--history",
     "begins_history",
@@ -159,7 +165,7 @@ backup_command.add_command(history.stop_history_command)
 @_unavailable_as_no_backup()
 def create_command(
     folder: Path | ObjectStore,
-    keep: int | None,
+    keep: Keep | None,
     begins_history: bool,
     full: bool,
     region: str | None,
@@ -174,7 +180,8 @@ def create_command(
       0  every node has written its part
       5  some nodes have not, but the others have every acknowledged write
       1  there is no backup, or it may lack acknowledged writes; --keep removes nothing
-      8  the backup has every acknowledged write, but --keep or --history has failed
+      8  there is a backup, but --keep or --history has failed
+      9  the backup may lack writes, but only of buckets that tolerate no lost host, such as with w=1
     """
     if begins_history and region is not None:
         raise click.UsageError("a history needs backups of all regions. Leave out --region or --history")
@@ -210,11 +217,11 @@ def create_command(
                     [one for one in everyone if one.name not in silent],
                 )
             )
-    if written.has_history and document.covered:
+    if written.has_history and document.is_usable:
         document.history = history.confirm_history(cluster, path)
-    if keep is not None and document.covered:
+    if keep is not None and document.is_usable:
         done = [member for member in members if parts[member.name].state == "done"]
-        _prune_old_backups(done, cluster, PruneBackups(path, keep, backup_id), document)
+        _prune_old_backups(done, cluster, keep.call(path, backup_id, document.covered), document)
     shown = {
         name: {field: value for field, value in part.document.items() if field not in ("metadata", "pinned")}
         for name, part in parts.items()
@@ -222,7 +229,11 @@ def create_command(
     show_document(document, as_json, _print_backup_result, nodes=shown)
     written.outlast_id()
     has_failed = document.keep_errors or (document.history and not document.history.works)
-    return NOT_PRUNED if has_failed else _exit_code(document.complete, document.covered)
+    if has_failed:
+        return NOT_PRUNED
+    if document.history and document.history.incomplete_buckets:
+        return INCOMPLETE
+    return _exit_code(document, document.complete)
 
 
 class _Coverage(msgspec.Struct, kw_only=True):
@@ -235,7 +246,13 @@ class _Coverage(msgspec.Struct, kw_only=True):
     """True if it has every acknowledged write."""
     partitions: int
     uncovered_partitions: int
+    incomplete_buckets: list[str] | UnsetType = UNSET
+    """Set if only these buckets may lack writes, because they tolerate no lost host."""
     size_bytes: int
+
+    @property
+    def is_usable(self) -> bool:
+        return self.covered or bool(self.incomplete_buckets)
 
 
 class _NewBackup(_Coverage, kw_only=True):
@@ -379,20 +396,25 @@ def _summarise_parts(parts: dict[str, PartStatus], region: str | None) -> _NewBa
     done = [part for part in parts.values() if part.state == "done"]
     uncovered = partitions = 1
     elsewhere: list[str] = []
+    incomplete: list[str] = []
     if done:
         rings = list(map(decode_metadata, dict.fromkeys(part.metadata for part in done)))
         metadata = max(rings, key=lambda found: found.ring.version)
         receiving = [part.number for part in done if part.receives_hints]
         copies = {part.number: part.unfilled for part in done}
-        uncovered = uncovered_partitions(
-            replication_of(metadata), copies, receiving, () if region is None else (region,)
+        count = partial(
+            uncovered_partitions, copies=copies, receiving=receiving, regions=() if region is None else (region,)
         )
+        replication = replication_of(metadata)
+        uncovered, lacking = count(replication), uncovered_rules(replication, count)
         partitions = metadata.ring.partitions
         if straddles_conversion(list(map(replication_of, rings))):
             click.echo(
                 "A bucket changed from conflicts=none during the backup, so the parts are inconsistent.", err=True
             )
             uncovered = partitions
+        elif metadata.level >= LEVEL_0_17 and set(lacking) <= set(fragile_rules(replication)):
+            incomplete = buckets_with(lacking, metadata)
         if region is not None:
             elsewhere = buckets_not_in_region(metadata.ring, metadata.buckets, region)
     return _NewBackup(
@@ -400,6 +422,7 @@ def _summarise_parts(parts: dict[str, PartStatus], region: str | None) -> _NewBa
         covered=not uncovered,
         partitions=partitions,
         uncovered_partitions=uncovered,
+        incomplete_buckets=incomplete or UNSET,
         not_in_region=elsewhere or UNSET,
         size_bytes=sum(part.total_bytes for part in done),
         copied_bytes=sum(part.copied_bytes for part in done),
@@ -427,8 +450,10 @@ def _prune_old_backups(members: list[Member], cluster: Cluster, call: PruneBacku
     result.versions_retained = any(reply.versioned for reply in replies) or UNSET
 
 
-def _exit_code(complete: bool, covered: bool) -> int:
-    return ERROR if not covered else OK if complete else UNAVAILABLE
+def _exit_code(document: _Coverage, is_intact: bool) -> int:
+    if not document.covered:
+        return INCOMPLETE if document.is_usable else ERROR
+    return OK if is_intact else UNAVAILABLE
 
 
 def _print_backup_result(document: _NewBackup) -> None:
@@ -452,8 +477,8 @@ def _print_backup_result(document: _NewBackup) -> None:
         names = ", ".join(elsewhere)
         click.echo(f"The region does not store {names}, or has only non-voting copies. Back up all regions.")
     else:
-        _print_coverage(document.complete, document.uncovered_partitions, document.partitions)
-    if not document.covered and not elsewhere:
+        _print_coverage(document)
+    if not document.is_usable and not elsewhere:
         click.echo("No earlier backup was removed. Start another one when `quorate status` reports no problems.")
     if document.history:
         history.print_confirmation(document.history)
@@ -466,10 +491,15 @@ def _print_backup_result(document: _NewBackup) -> None:
         )
 
 
-def _print_coverage(complete: bool, uncovered: int, partitions: int) -> None:
-    if uncovered:
-        show_message(f"Acknowledged writes may be missing in {uncovered} of {partitions} partitions.")
-    elif not complete:
+def _print_coverage(document: _Coverage) -> None:
+    if document.incomplete_buckets:
+        show_message(
+            f"Acknowledged writes may be missing in {buckets_text(document.incomplete_buckets)}: the quorum tolerates "
+            "no lost host. All other buckets have every acknowledged write."
+        )
+    elif uncovered := document.uncovered_partitions:
+        show_message(f"Acknowledged writes may be missing in {uncovered} of {document.partitions} partitions.")
+    elif not document.complete:
         click.echo("Parts are missing or damaged. The others have every acknowledged write.")
 
 
@@ -488,7 +518,7 @@ def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
     archive = open_archive(folder)
     documents = [_describe_backup(_read_for_list(archive, backup_id)) for backup_id in archive.ids()]
     if (catalog := history.read_catalog(folder)) is not None and documents:
-        documents[-1].history = history.describe_window(catalog.covered())
+        documents[-1].history = history.describe_window(catalog)
     show_document(documents, as_json, _print_list)
 
 
@@ -515,7 +545,8 @@ def _read_for_list(archive: Archive, backup_id: str) -> Backup:
 def verify_command(folder: Path | ObjectStore, backup_id: str | None, key_file: Path | None, as_json: bool) -> int:
     """Read the backup ID in DEST, or the latest, as a restore would: all files and all records.
 
-    Exits with 0 if all parts are there and intact, 5 if the readable copies have every acknowledged write, else 1.
+    Exits with 0 if all parts are there and intact, 5 if the readable copies have every acknowledged write, 9 if
+    only buckets that tolerate no lost host may lack some, else 1.
     A backup that is in S3 or encrypted is first copied to the temporary folder (TMPDIR).
 
     It also reads the history since that backup. Damage there exits with 1 if it costs any second, and else with 5.
@@ -523,13 +554,15 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, key_file: 
     keys = read_keys(key_file)
     with verified_backup(folder, backup_id, keys) as backup:
         document = replace(_describe_backup(backup), too_large=list(map(printable, backup.too_large)))
+        if backup.is_usable:
+            document.incomplete_buckets = incomplete_buckets(backup) or UNSET
     checked = history.verify_history(folder, backup, keys)
     if checked is not None:
         document.history = checked
     show_document(document, as_json, _print_verified, records=backup.records)
     if backup.too_large or (checked and checked.lost_seconds):
         return ERROR
-    return _exit_code(document.complete and not (checked and checked.problems), document.covered)
+    return _exit_code(document, document.complete and not (checked and checked.problems))
 
 
 def _describe_backup(backup: Backup) -> _StoredBackup:
@@ -570,7 +603,7 @@ def _print_verified(document: _StoredBackup) -> None:
             click.echo(f"{name}: its part is missing")
     if document.complete:
         click.echo(f"backup {document.id} is complete and intact: {len(document.nodes)} nodes")
-    _print_coverage(document.complete, document.uncovered_partitions, document.partitions)
+    _print_coverage(document)
     for name in document.too_large or ():
         click.echo(f"key {name} is too large to be restored: merge its siblings, and make another backup")
     if document.problems:

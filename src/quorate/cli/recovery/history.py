@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import count, pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 import msgspec
@@ -21,14 +22,15 @@ from quorate.base.members import Member
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
-from quorate.cli.exit_codes import NotFound
+from quorate.cli.exit_codes import INCOMPLETE, NotFound
 from quorate.cli.import_export.s3 import temporary_folder
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document, show_message
 from quorate.cli.recovery.time_window import parse_second, second_zone_notice
 from quorate.cli.recovery.verification import open_archive, read_selected_records, termination_as_interrupt
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT
-from quorate.interface.backups.history import NodeHistory, utc_text
+from quorate.interface.backups.coverage import buckets_text
+from quorate.interface.backups.history import Interval, NodeHistory, utc_text
 from quorate.interface.calls.backups import ShipHistory, ShowHistory, ShowPublicKey, StartHistory, StopHistory
 from quorate.interface.reports.node_report import HistoryReport
 from quorate.server.backups.encryption import BackupKey
@@ -36,6 +38,7 @@ from quorate.server.backups.history.archive import open_history
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.selection import Selection
+from quorate.server.backups.verdicts import excuse_fragile_buckets, incomplete_buckets
 
 if TYPE_CHECKING:
     from quorate.server.backups.history.moments import Catalog
@@ -59,6 +62,16 @@ class Confirmation(msgspec.Struct, frozen=True):
     works: bool
     latest_s: int | None
     problems: dict[str, str]
+    incomplete_buckets: list[str] | UnsetType = UNSET
+    """The buckets for which it cannot, because they tolerate no lost host."""
+
+
+class Archived(NamedTuple):
+    """The fields of `Confirmation` that the nodes report."""
+
+    latest_s: int | None
+    problems: dict[str, str]
+    incomplete_buckets: list[str] | UnsetType
 
 
 class Gap(msgspec.Struct, frozen=True):
@@ -72,6 +85,8 @@ class Window(msgspec.Struct, frozen=True):
     earliest_s: int | None
     latest_s: int | None
     gaps: list[Gap]
+    partial_latest_s: int | UnsetType = UNSET
+    """Set if a later second is covered for all buckets but those that tolerate no lost host."""
     problems: list[str] | UnsetType = UNSET
     lost_seconds: int | UnsetType = UNSET
     read_since_s: int | UnsetType | None = UNSET
@@ -132,9 +147,8 @@ def _turn_on(cluster: Cluster, destination: str, key: BackupKey | None) -> None:
         link.call(call)
 
 
-def await_second(cluster: Cluster, second: int, limit_s: float) -> tuple[int | None, dict[str, str]]:
-    """Have the nodes upload their changes until `second` can be restored, or the time is up. Return the latest second
-    that can be restored, and the problems by node."""
+def await_second(cluster: Cluster, second: int, limit_s: float) -> Archived:
+    """Have the nodes upload their changes until `second` can be restored, or the time is up."""
     members, deadline = routed_members(cluster), time.monotonic() + limit_s
 
     def ship(member: Member) -> HistoryReport | None:
@@ -146,21 +160,27 @@ def await_second(cluster: Cluster, second: int, limit_s: float) -> tuple[int | N
         while True:
             reports = {one.name: found for one, found in zip(members, pool.map(ship, members), strict=True) if found}
             latest_s = max((report.latest_s or 0 for report in reports.values()), default=0)
-            if latest_s >= second or time.monotonic() > deadline:
-                return latest_s or None, {name: report.problem for name, report in reports.items() if report.problem}
+            # Fragile buckets need every node's upload. Wait for it, unless a node is down or reports a problem.
+            is_whole = any(one.latest_complete_s >= second for one in reports.values())
+            is_hopeless = len(reports) < len(members) or any(one.problem for one in reports.values())
+            if is_whole or (latest_s >= second and is_hopeless) or time.monotonic() > deadline:
+                problems = {name: report.problem for name, report in reports.items() if report.problem}
+                lacking = (one.incomplete_buckets for one in reports.values() if one.latest_s == latest_s)
+                return Archived(latest_s or None, problems, UNSET if is_whole else next(lacking, UNSET))
             sleep_poll_interval()
 
 
 def confirm_history(cluster: Cluster, destination: str) -> Confirmation:
     """Wait until a second after the backup that has just ended can be restored, and describe the result."""
     second = int(time.time()) + 1
-    latest_s, problems = await_second(cluster, second, BACKUP_WAIT_S)
-    return Confirmation(destination, (latest_s or 0) >= second, latest_s, problems)
+    archived = await_second(cluster, second, BACKUP_WAIT_S)
+    return Confirmation(destination, (archived.latest_s or 0) >= second, *archived)
 
 
 def print_confirmation(history: Confirmation) -> None:
     if history.works:
-        click.echo(f"history: on, in {history.destination}. `quorate restore --to` loads any later second.")
+        but = f", except for {buckets_text(history.incomplete_buckets)}" if history.incomplete_buckets else ""
+        click.echo(f"history: on, in {history.destination}. `quorate restore --to` loads any later second{but}.")
         return
     for name, problem in history.problems.items():
         click.echo(f"{name}: {problem}")
@@ -178,7 +198,7 @@ def stop_history_command(cluster: Cluster, as_json: bool) -> None:
     """
     history, latest_s = fetch_history(cluster), None
     if history is not None:
-        latest_s, _ = await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)
+        latest_s = await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S).latest_s
     cluster.call(StopHistory())  # Even without a history, because the node may have an old ring.
     message = "The cluster keeps no history."
     if history is not None:
@@ -202,7 +222,11 @@ def read_catalog(place: Path | ObjectStore) -> Catalog | None:
 def verified_moment(
     place: Path | ObjectStore, to: str, keys: Sequence[BackupKey], selection: Selection, cluster: Cluster, is_lax: bool
 ) -> Iterator[Backup]:
-    """Yield the second `to` as a temporary backup. Unless `is_lax`, refuse a second that is not covered."""
+    """Yield the second `to` as a temporary backup. Unless `is_lax`, refuse one that may lack selected writes.
+
+    The latest second is not refused for fragile buckets. A warning names them, and the command exits with 9.
+    """
+    from quorate.server.backups.history.latest import find_latest
     from quorate.server.backups.history.moments import Moment
 
     wanted = None if to == "latest" else parse_second(to, time.time())
@@ -212,34 +236,57 @@ def verified_moment(
     catalog = read_catalog(place)
     if catalog is None:
         raise NotFound(f"there is no history in {place}. `quorate backup --history` begins one. Leave out --to")
-    covered = catalog.covered()
-    second = covered[-1][1] if wanted is None and covered else wanted
-    if second is None:
-        raise NotFound(f"the history in {place} covers no second. Leave out --to, to restore the latest backup")
     with termination_as_interrupt(), temporary_folder() as folder:
+        latest = find_latest(catalog, keys, folder, time.time()) if wanted is None else (wanted, list[str]())
+        if latest is None:
+            raise NotFound(f"the history in {place} covers no second. Leave out --to, to restore the latest backup")
+        second, caveats = latest
         moment = Moment(catalog, second, keys, folder)
-        if not _includes(covered, second) and not (is_lax and moment.segments):
-            why = ", which is in the future" if second > time.time() else ""
-            raise NotFound(
-                f"the history in {place} does not cover {utc_text(second)}{why}. {_nearest_text(covered, second)}"
-            )
+        if wanted is not None and not (is_lax and moment.segments):
+            _require_coverage(place, catalog, second, selection)
         if keys and not all(one.description.key_id for one in moment.segments):
             show_message("warning: this history is not encrypted, so the key cannot show who wrote it", err=True)
         show_message(f"restoring the state of {utc_text(second)}", err=True)
         with local_job("replayed", "segments") as show:
-            counts = iter(range(len(moment.segments)))
+            counts = count()
             backup = moment.build(lambda: show(next(counts), len(moment.segments)))
+        for fallback in moment.fallbacks:
+            show_message(fallback.replace(f"{folder}/", ""), err=True)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
-        if backup.problems and not is_lax and not _includes(intact := catalog.covered(), second):
-            for node, problem in backup.problems.items():
-                show_message(f"{node}: {problem}", err=True)
-            remedy = ". --incomplete loads what is there" if backup.readable else ""
-            raise CallerError(
-                f"the history is damaged, so {utc_text(second)} may lack acknowledged writes{remedy}. "
-                + _nearest_text(intact, second)
-            )
         read_selected_records(backup, selection)
+        if wanted is None or is_lax:
+            excuse_fragile_buckets(backup)
+        backup.caveats += caveats
+        if not is_lax and backup.uncovered()[0] and not _includes(covered := catalog.covered(), second):
+            raise _refusal(place, backup, _nearest_text(covered, second))
+        for caveat in backup.caveats:
+            show_message(f"warning: {caveat}", err=True)
         yield backup
+    if backup.caveats:
+        raise click.exceptions.Exit(INCOMPLETE)
+
+
+def _require_coverage(place: Path | ObjectStore, catalog: Catalog, second: int, selection: Selection) -> None:
+    """Refuse a second before its long replay, if possible. Only the replay reveals which bucket has which quorum."""
+    covered = catalog.covered()
+    if _includes(covered, second):
+        return
+    why = ", which is in the future" if second > time.time() else ""
+    if _includes(catalog.covered(Interval.covers_any_bucket), second):
+        if selection.patterns:
+            return
+        why = " for all buckets. Select some with --bucket, or load what is there with --incomplete"
+    raise NotFound(f"the history in {place} does not cover {utc_text(second)}{why}. {_nearest_text(covered, second)}")
+
+
+def _refusal(place: Path | ObjectStore, backup: Backup, nearest: str) -> QuorateError:
+    remedy = ". --incomplete loads what is there" if backup.readable else ""
+    if not backup.problems:
+        buckets = buckets_text(incomplete_buckets(backup))
+        return NotFound(f"the history in {place} does not cover {backup.moment} for {buckets}{remedy}. {nearest}")
+    for node, problem in backup.problems.items():
+        show_message(f"{node}: {problem}", err=True)
+    return CallerError(f"the history is damaged, so {backup.moment} may lack acknowledged writes{remedy}. {nearest}")
 
 
 def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: int | None) -> None:
@@ -247,7 +294,7 @@ def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: i
     history, now_s = fetch_history(cluster), int(time.time())
     second = now_s + 1 if wanted is None else wanted
     destination = str(place.absolute() if isinstance(place, Path) else place)
-    if history and history.destination == destination and (history.latest_s or 0) < second <= now_s + 1:
+    if history and history.destination == destination and history.latest_complete_s < second <= now_s + 1:
         await_second(cluster, second, RECENT_WAIT_S)
 
 
@@ -268,19 +315,26 @@ def verify_history(place: Path | ObjectStore, backup: Backup, keys: Sequence[Bac
     catalog = read_catalog(place)
     if catalog is None:
         return None
-    listed = catalog.covered()
+    listed, usable_s = catalog.covered(), _total_s(catalog.covered(Interval.is_usable))
     marks = [part.history.first_s for part in backup.readable.values() if part.history is not msgspec.UNSET]
     since_s = min(marks, default=None)
     holes = [] if since_s is None else _holes_since(catalog, since_s)
     problems = [] if since_s is None else _remove_damaged_segments(catalog, since_s, keys)
-    covered = catalog.covered() if problems else listed
-    listed_s, covered_s = (sum(last_s - first_s + 1 for first_s, last_s in one) for one in (listed, covered))
+    lost_s = 0
+    if problems:
+        lost_s = max(
+            _total_s(listed) - _total_s(catalog.covered()), usable_s - _total_s(catalog.covered(Interval.is_usable))
+        )
     missing = set[int]()
     for folder, first_s, last_s in holes:
         problems.append(f"{folder}: the changes from {utc_text(first_s)} to {utc_text(last_s)} are missing")
         missing.update(second for second in range(first_s, last_s + 1) if not _includes(listed, second))
-    lost_s = listed_s - covered_s + len(missing)
-    return replace(describe_window(covered), problems=problems, lost_seconds=lost_s, read_since_s=since_s)
+    lost_s += len(missing)
+    return replace(describe_window(catalog), problems=problems, lost_seconds=lost_s, read_since_s=since_s)
+
+
+def _total_s(ranges: list[tuple[int, int]]) -> int:
+    return sum(last_s - first_s + 1 for first_s, last_s in ranges)
 
 
 def _holes_since(catalog: Catalog, since_s: int) -> list[tuple[str, int, int]]:
@@ -294,33 +348,40 @@ def _holes_since(catalog: Catalog, since_s: int) -> list[tuple[str, int, int]]:
 
 def _remove_damaged_segments(catalog: Catalog, since_s: int, keys: Sequence[BackupKey]) -> list[str]:
     """Read the segments from `since_s` on. Remove the damaged ones from `catalog`, and return their problems."""
-    from quorate.server.backups.history.moments import read_steps
+    from quorate.server.backups.history.segment_reader import SegmentReader
 
     problems = []
-    due = [(folder, one) for folder, found in catalog.segments.items() for one in found if one.last_s >= since_s]
+    due = {folder: [one for one in found if one.last_s >= since_s] for folder, found in catalog.segments.items()}
+    counts, total = count(), sum(map(len, due.values()))
     with termination_as_interrupt(), temporary_folder() as scratch, local_job("checked", "segments") as show:
-        for count, (folder, segment) in enumerate(due):
-            show(count, len(due))
-            try:
-                for _ in read_steps(catalog.files, folder, keys, scratch, segment):
-                    pass
-            except DamagedRecord as error:
-                problems.append(f"{folder}: {error}")
-                catalog.segments[folder].remove(segment)
+        for folder, segments in due.items():
+            with closing(SegmentReader(catalog.files, folder, keys, scratch, segments)) as reader:
+                for segment in segments:
+                    show(next(counts), total)
+                    try:
+                        deque(reader.steps(segment), maxlen=0)
+                    except DamagedRecord as error:
+                        problems.append(f"{folder}: {error}")
+                        catalog.segments[folder].remove(segment)
     return problems
 
 
-def describe_window(covered: list[tuple[int, int]]) -> Window:
+def describe_window(catalog: Catalog) -> Window:
     """Describe the ranges of seconds that can be restored, and the gaps between them."""
+    covered, usable = catalog.covered(), catalog.covered(Interval.is_usable)
     gaps = [Gap(before[1] + 1, after[0] - 1) for before, after in pairwise(covered)]
-    return Window(covered[0][0], covered[-1][1], gaps) if covered else Window(None, None, gaps)
+    window = Window(covered[0][0], covered[-1][1], gaps) if covered else Window(None, None, gaps)
+    is_ahead = usable and usable[-1][1] > (window.latest_s or 0)
+    return replace(window, partial_latest_s=usable[-1][1]) if is_ahead else window
 
 
 def print_window(window: Window) -> None:
     for problem in window.problems or ():
         click.echo(problem)
+    if window.partial_latest_s:
+        click.echo(f"history: up to {utc_text(window.partial_latest_s)}, except buckets that tolerate no lost host")
     if window.earliest_s is None or window.latest_s is None:
-        click.echo("history: no second can be restored")
+        click.echo("history: no second can be restored" + (" for all buckets" if window.partial_latest_s else ""))
         return
     gaps = window.gaps
     but = ", except:" if gaps else ""

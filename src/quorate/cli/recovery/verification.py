@@ -22,6 +22,7 @@ from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Archive, Backup, BackupFolder, chosen_backup, read_existing, verify
 from quorate.server.backups.sealed_parts import unseal_backup
 from quorate.server.backups.selection import EVERYTHING, Selection
+from quorate.server.backups.verdicts import judge_only
 
 _OTHER_BACKUPS_READ_MAX: Final = 20
 
@@ -97,3 +98,4 @@ def read_selected_records(backup: Backup, selection: Selection) -> None:
 
     with local_job("checked", "records") as show:
         read_records(backup, show, selection)
+    judge_only(backup, selection)

@@ -14,7 +14,10 @@ export function recoveryNote(cluster) {
   if (!history) return "";
   if (!latestS(cluster)) return `The nodes know no second that the history in ${history.destination} can restore.`;
   const time = new Date(1000 * latestS(cluster)).toISOString().replace(".000", "");
-  return `The history in ${history.destination} can restore up to ${time}, ${duration(ageS(cluster))} ago.`;
+  const newest = histories(cluster).filter((one) => one.latest_s === latestS(cluster));
+  const lacking = newest.every((one) => one.incomplete_buckets?.length) ? newest[0].incomplete_buckets : [];
+  const except = lacking.length ? `, except ${lacking.join(", ")}` : "";
+  return `The history in ${history.destination} can restore up to ${time}, ${duration(ageS(cluster))} ago${except}.`;
 }
 
 /** The warnings about the history, as `{level, text, advice}`. */

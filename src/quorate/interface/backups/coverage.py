@@ -16,15 +16,20 @@ is missing. Even if one has lost its disk since it joined, the backup then has a
 
 Each region acknowledges writes on its own, so these rules apply to each region. While partitions move, they apply to
 the old replicas, which receive every write until the move ends.
+
+Buckets are judged by their `WriteRule`. A *fragile* bucket, such as one with w=1, tolerates no lost host. One dead host
+must not stop the backups of the other buckets, so a backup that fails only for fragile ones is *usable*.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
 
 import msgspec
 
 from quorate.base.feature_level import LEVEL_0_12
+from quorate.base.plain_text import printable
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing
@@ -32,14 +37,18 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import members_by_region, region_of, regions_of
 
+WriteRule = tuple[Quorum, bool]
+"""A bucket's quorum and `strict`, which decide where its acknowledged writes are."""
+_NAMES_SHOWN_MAX: Final = 10
+
 
 class Replication(msgspec.Struct, frozen=True):
     """The part of a cluster's metadata that decides which members have a write. Encrypted backups store it in clear."""
 
     ring: StagedRing
     level: int
-    quorums: list[tuple[Quorum, bool]]
-    """Each combination of a quorum and `strict` that a bucket has."""
+    quorums: list[WriteRule]
+    """Each rule that a bucket has."""
     default_uses_consensus: bool = msgspec.field(name="is_default_serialised")  # The name in stored backups.
     """True if the default is `conflicts=none`."""
     exceptions: frozenset[bytes]
@@ -48,13 +57,52 @@ class Replication(msgspec.Struct, frozen=True):
     def with_names(self, rename: Callable[[bytes], bytes]) -> Replication:
         return msgspec.structs.replace(self, exceptions=frozenset(map(rename, sorted(self.exceptions))))
 
+    def without(self, rules: Collection[WriteRule]) -> Replication:
+        return msgspec.structs.replace(self, quorums=[rule for rule in self.quorums if rule not in rules])
+
     def uses_consensus(self, bucket: bytes) -> bool:
         return self.default_uses_consensus != (bucket in self.exceptions)
 
 
-def replication_of(cluster: ClusterMetadata) -> Replication:
+def rules_by_bucket(cluster: ClusterMetadata) -> dict[bytes, WriteRule]:
+    """Return the rule of `DEFAULTS`, and of each bucket with settings of its own."""
     properties = cluster.buckets.all_properties()
-    quorums = [(one, properties.get(name, properties[DEFAULTS]).strict) for name, one in cluster.quorums().items()]
+    return {name: (one, properties.get(name, properties[DEFAULTS]).strict) for name, one in cluster.quorums().items()}
+
+
+def buckets_with(rules: Collection[WriteRule], cluster: ClusterMetadata) -> list[str]:
+    """Return the names of the buckets with these `rules`. `*` stands for all without settings of their own."""
+    names = sorted(name for name, rule in rules_by_bucket(cluster).items() if rule in rules)
+    return ["*" if name == DEFAULTS else printable(name) for name in names]
+
+
+def buckets_text(labels: Sequence[str]) -> str:
+    """Put the result of `buckets_with` into words."""
+    named = [label for label in labels if label != "*"]
+    shown = ", ".join(named[:_NAMES_SHOWN_MAX] + ["…"] * (len(named) > _NAMES_SHOWN_MAX))
+    texts = [f"{'bucket' if len(named) == 1 else 'buckets'} {shown}"] if named else []
+    return " and ".join(texts + ["buckets with the default quorum"] * ("*" in labels))
+
+
+def fragile_rules(replication: Replication) -> list[WriteRule]:
+    """Return the rules that tolerate no lost host. Returns none if all are fragile, as no other bucket is at stake."""
+    region_size = max(map(len, members_by_region(replication.ring.members).values()))
+
+    def is_fragile(quorum: Quorum, is_strict: bool) -> bool:
+        return (quorum.w if is_strict or region_size <= quorum.n else _guaranteed_copies(quorum)) == 1
+
+    found = [rule for rule in replication.quorums if is_fragile(rule[0].before, rule[1])]
+    return found if len(found) < len(replication.quorums) else []
+
+
+def uncovered_rules(replication: Replication, count_uncovered: Callable[[Replication], int]) -> list[WriteRule]:
+    """Judge each rule by itself. `count_uncovered` calls `uncovered_partitions`."""
+    alone = (msgspec.structs.replace(replication, quorums=[rule]) for rule in replication.quorums)
+    return [one.quorums[0] for one in alone if count_uncovered(one)]
+
+
+def replication_of(cluster: ClusterMetadata) -> Replication:
+    quorums = rules_by_bucket(cluster).values()
     in_use = cluster.read_table().all_properties()
     default = in_use[DEFAULTS].uses_consensus
     exceptions = frozenset(name for name, one in in_use.items() if one.uses_consensus != default)

@@ -13,18 +13,26 @@ is useless, and the node is missing until its next *base*: its part of a backup.
 
 A second is *covered* if the nodes that can restore it have every acknowledged write, by the rules of `coverage`.
 Only, a node that is receiving hints counts. Its sender deletes a hint after the delivery, so one of them has it.
+A second is *usable* if it is covered for all but fragile buckets.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import pairwise
 from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.interface.backups.coverage import Replication, straddles_conversion, uncovered_partitions
+from quorate.interface.backups.coverage import (
+    Replication,
+    WriteRule,
+    fragile_rules,
+    straddles_conversion,
+    uncovered_partitions,
+    uncovered_rules,
+)
 
 SEGMENT_S: Final = 60
 """The nodes upload their changes whenever the time is a multiple of this."""
@@ -184,13 +192,27 @@ class Interval(NamedTuple):
     last_s: int
     spans: list[Span]
 
+    @property
+    def replication(self) -> Replication:
+        return max((span.standing.replication for span in self.spans), key=lambda one: one.ring.version)
+
     def is_covered(self) -> bool:
+        return bool(self.spans) and not self._count_uncovered(self.replication)
+
+    def is_usable(self) -> bool:
+        return bool(self.spans) and not self._count_uncovered(self.replication.without(fragile_rules(self.replication)))
+
+    def covers_any_bucket(self) -> bool:
+        return bool(self.spans) and self.uncovered_rules() != self.replication.quorums
+
+    def uncovered_rules(self) -> list[WriteRule]:
+        return uncovered_rules(self.replication, self._count_uncovered)
+
+    def _count_uncovered(self, replication: Replication) -> int:
         standings = [span.standing for span in self.spans]
-        views = [one.replication for one in standings]
-        if not views or straddles_conversion(views):
-            return False
-        copies = {one.number: set(one.unfilled) for one in standings}
-        return not uncovered_partitions(max(views, key=lambda one: one.ring.version), copies)
+        if straddles_conversion([one.replication for one in standings]):
+            return replication.ring.partitions
+        return uncovered_partitions(replication, {one.number: set(one.unfilled) for one in standings})
 
 
 def intervals(spans: Iterable[Span]) -> Iterator[Interval]:
@@ -213,10 +235,12 @@ def _spans_of_members(spans: Sequence[Span]) -> list[Span]:
     return [by_number[one.number] for one in newest.replication.ring.members if one.number in by_number]
 
 
-def covered_seconds(spans: Iterable[Span]) -> list[tuple[int, int]]:
+def covered_seconds(
+    spans: Iterable[Span], counts: Callable[[Interval], bool] = Interval.is_covered
+) -> list[tuple[int, int]]:
     """Return the first and last second of each range that can be restored."""
     ranges: list[tuple[int, int]] = []
-    for first_s, last_s, _ in filter(Interval.is_covered, intervals(spans)):
+    for first_s, last_s, _ in filter(counts, intervals(spans)):
         continues = ranges and ranges[-1][1] + 1 == first_s
         ranges.append((ranges.pop()[0] if continues else first_s, last_s))
     return ranges

@@ -150,12 +150,18 @@ class PrunedBackups(Admin, frozen=True):
 
 
 class PruneBackups(_BackupCall[PrunedBackups]):
-    """Remove the backups before the latest good ones. `good_id` has just been made."""
+    """Remove the backups before the latest good ones. `good_id` has just been made.
 
-    syntax = "KV.BACKUP PRUNE folder keep good_id"
+    Backups after `since_id` stay, and do not count. With `usable`, the new backup may lack writes of buckets that
+    tolerate no lost host. Both need feature level 16.
+    """
+
+    syntax = "KV.BACKUP PRUNE folder keep good_id [SINCE since_id] [USABLE]"
     folder: Folder
     keep: Annotated[int, integer("the number of backups to keep", 1, KEPT_BACKUPS_MAX)]
     good_id: BackupId
+    since_id: BackupId = ""
+    usable: bool = False
 
 
 class HistoryStatus(Admin, frozen=True):

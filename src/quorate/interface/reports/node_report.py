@@ -220,6 +220,16 @@ class HistoryReport(Struct, frozen=True):
     spooled_bytes: int
     problem: str
     """Why this node's changes do not reach the history, or empty."""
+    incomplete_buckets: list[str] | UnsetType = UNSET
+    """The buckets that may lack writes at `latest_s`, because they tolerate no lost host. `*` stands for all without
+    settings of their own. Since level 16."""
+    complete_s: int | UnsetType = UNSET
+    """With `incomplete_buckets`, the last second that has all their writes, or 0."""
+
+    @property
+    def latest_complete_s(self) -> int:
+        """The latest second that can be restored for all buckets, or 0."""
+        return (self.latest_s or 0) if self.complete_s is UNSET else self.complete_s
 
 
 class NodeReport(Admin, frozen=True, kw_only=True):

@@ -17,7 +17,7 @@ import contextlib
 import logging
 import re
 from collections.abc import Collection, Iterable, Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
@@ -25,8 +25,9 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, NewerFormat, StartupError, Unavailable
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Backup, Part, StoredFile, UnreadableFile, folder_of, good_backups, is_backup_id
-from quorate.server.backups.writer import BackupFailed, Writer, backups_before
+from quorate.server.backups.parts import Backup, Part, StoredFile, UnreadableFile, folder_of, is_backup_id
+from quorate.server.backups.retention import Retention, grade_in
+from quorate.server.backups.writer import BackupFailed, Writer
 from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document
 
 _PART_OBJECT_PATTERN: Final = re.compile(r"(\w+)/([^/]+)\.json")
@@ -67,11 +68,16 @@ class S3Archive:
         return backup
 
     def has(self, backup: Backup, node: str, file: StoredFile) -> bool:
-        return _file_object_name(node, file) in self._file_object_names
+        return file_object_name(node, file) in self._file_object_names
 
     @cached_property
     def _file_object_names(self) -> set[str]:
         return {f"files/{name}" for name, _ in self.store.sizes("files")}
+
+    def files_of(self, node: str) -> dict[str, int]:
+        """List the sizes of the files that `node` has uploaded, by their `file_object_name`."""
+        folder = f"files/{folder_of(node)}"
+        return {f"{folder}/{name}": size for name, size in self.store.sizes(folder)}
 
     def part(self, backup_id: str, folder: str) -> Part:
         """Fetch one part's list of files. Raises `StartupError` if it is damaged."""
@@ -87,7 +93,7 @@ class S3Archive:
 
     def pieces(self, backup_id: str, node: str, file: StoredFile, in_flight: int) -> Iterator[bytes]:
         try:
-            yield from self.store.pieces(_file_object_name(node, file), in_flight)
+            yield from self.store.pieces(file_object_name(node, file), in_flight)
         except FileNotFoundError as error:
             raise UnreadableFile(str(error)) from None
 
@@ -96,18 +102,17 @@ class S3Archive:
         if others := ", ".join({name.partition("/")[0] for name, _ in self.store.sizes("cluster")} - {cluster_id}):
             raise BackupFailed(f"{self} is for backups of another cluster, {others}. Choose another prefix")
 
-    def prune(self, node: str, keep: int, members: Collection[str]) -> list[str]:
-        """Remove the backups that are older than the latest `keep` good ones, and return their ids. Only backups with a
-        part of `node` count towards `keep`.
+    def prune(self, node: str, retention: Retention, members: Collection[str]) -> list[str]:
+        """Remove the expired backups, and return their ids. Only backups with a part of `node` count as kept.
 
         Then delete the files that no backup needs: those of `node`, and of nodes that are no longer `members`.
         """
-        old = backups_before(self.ids(), good_backups(self, node, keep), keep)
+        old = retention.expired(self.ids(), partial(grade_in, self, node))
         parts = [_part_object_name(one, folder) for one in old for folder in self._nodes_by_backup.pop(one)]
         try:
             self.store.delete(parts)
         except CallerError:
-            # With a retention longer than `keep`, every run is refused some parts. Still free the files of the others.
+            # With a lock that outlasts --keep, every run is refused some parts. Still free the files of the others.
             S3Archive(self.store)._delete_unused_files(node, members)
             raise
         self._delete_unused_files(node, members)
@@ -126,7 +131,7 @@ class S3Archive:
             for folder in nodes
             if folder not in others
         )
-        needed = {_file_object_name(part.node, file) for part in parts for file in part.files}
+        needed = {file_object_name(part.node, file) for part in parts for file in part.files}
         self.store.delete(name for name in stored if name not in needed and _is_backup_file(name))
 
 
@@ -140,7 +145,7 @@ class S3PartWriter(Writer[ObjectStore]):
         own, mark = archive.ids(self.node), f"cluster/{self.cluster_id}/{folder_of(self.node)}"
         try:
             archive.require_cluster(self.cluster_id)
-            self.target.upload(mark, [], 0)
+            self.target.upload_once(mark, [], 0)
             # Check again, because another cluster may have claimed the prefix at the same time.
             archive.require_cluster(self.cluster_id)
         except BackupFailed:
@@ -155,8 +160,7 @@ class S3PartWriter(Writer[ObjectStore]):
         if self.id in own:
             raise BackupFailed(f"{archive} already has a backup with the id {self.id}. Start another backup")
         self._check_archive_order(archive)
-        folder = f"files/{folder_of(self.node)}"
-        sizes = {f"{folder}/{name}": size for name, size in self.target.sizes(folder)}
+        sizes = archive.files_of(self.node)
         # Delete files that are newer than the latest part, which are left over from interrupted backups. If such a
         # backup's file list arrives later after all, `read_existing` excludes that part.
         latest = max(own, default="")
@@ -169,7 +173,7 @@ class S3PartWriter(Writer[ObjectStore]):
             with contextlib.suppress(StartupError, FileNotFoundError):
                 files = self._shareable_files(archive.part(backup_id, folder_of(self.node)))
                 return {
-                    one.name: one for one in files if sizes.get(_file_object_name(self.node, one)) == one.stored_bytes
+                    one.name: one for one in files if sizes.get(file_object_name(self.node, one)) == one.stored_bytes
                 }
         return {}
 
@@ -179,7 +183,7 @@ class S3PartWriter(Writer[ObjectStore]):
 
     def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:
         file = replace(file, uploaded_in=self.id)
-        self.target.upload(_file_object_name(self.node, file), content, file.stored_bytes)
+        self.target.upload(file_object_name(self.node, file), content, file.stored_bytes)
         return file
 
     def _complete(self, part: Part) -> None:
@@ -194,7 +198,7 @@ def _part_object_name(backup_id: str, folder: str) -> str:
     return f"parts/{backup_id}/{folder}.json"
 
 
-def _file_object_name(node: str, file: StoredFile) -> str:
+def file_object_name(node: str, file: StoredFile) -> str:
     return f"files/{folder_of(node)}/{file.uploaded_in}/{file.name}"
 
 

@@ -144,10 +144,14 @@ class ObjectStore:
         piece_bytes = max(PIECE_BYTES, size // _UPLOAD_PIECES_MAX + 1)
 
         def put() -> None:
-            with self._translate_errors(name):
-                self._store.put(
-                    self._object_key(name), body, chunk_size=piece_bytes, max_concurrency=_UPLOADS_IN_FLIGHT
-                )
+            try:
+                with self._translate_errors(name):
+                    self._store.put(
+                        self._object_key(name), body, chunk_size=piece_bytes, max_concurrency=_UPLOADS_IN_FLIGHT
+                    )
+            except FileNotFoundError:
+                url = f"{self}/{name}".rstrip("/")
+                raise Unavailable(f"the upload of {url} failed with 404. Check the bucket and the endpoint") from None
 
         try:
             put()
@@ -160,6 +164,13 @@ class ObjectStore:
         finally:
             if failures:
                 raise failures[0]
+
+    def upload_once(self, name: str, pieces: Iterable[bytes], size: int) -> None:
+        """Upload an object unless it exists. A bucket with a retention policy refuses to replace it."""
+        with contextlib.suppress(FileNotFoundError):
+            if self.size(name) == size:
+                return
+        self.upload(name, pieces, size)
 
     def delete(self, names: Iterable[str]) -> None:
         """Delete these objects, if they exist. Each takes a request, because some services refuse bulk deletes.

@@ -3,6 +3,7 @@
     FOLDER / 20261223T161500Z / n1 / part.json     the list of the part's files, written last
                                      store/        a copy of the node's store
                                      good          exists if the backup has every acknowledged write
+                                     usable        exists if it has those of all but fragile buckets
              cluster / ID                          the cluster that the folder belongs to
              history /                             the changes between the backups (`history.archive`)
 
@@ -20,7 +21,6 @@ import datetime
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Protocol
 from urllib.parse import quote
@@ -34,7 +34,15 @@ from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.compat.levels import may_lack_traces
 from quorate.interface.backups.backups import ID_FORMAT
-from quorate.interface.backups.coverage import Replication, replication_of, straddles_conversion, uncovered_partitions
+from quorate.interface.backups.coverage import (
+    Replication,
+    WriteRule,
+    fragile_rules,
+    replication_of,
+    straddles_conversion,
+    uncovered_partitions,
+    uncovered_rules,
+)
 from quorate.interface.backups.history import Base
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.users import User, Users
@@ -48,6 +56,7 @@ if TYPE_CHECKING:
 PART_FILE_NAME: Final = "part.json"
 STORE_FOLDER_NAME: Final = "store"
 GOOD_MARKER_NAME: Final = "good"
+USABLE_MARKER_NAME: Final = "usable"
 CLUSTER_MARKER_NAME: Final = "cluster"
 PIECE_BYTES: Final = MIB
 _UNFINISHED: Final = "is incomplete: the node is still writing it, or was interrupted"
@@ -187,6 +196,10 @@ class Backup(msgspec.Struct):
     """The key of an encrypted backup, once it has decrypted the descriptions of the parts."""
     moment: str = ""
     """If it was rebuilt from a history, its second. Then no destination has a backup with its `id`."""
+    ignored_rules: list[WriteRule] = []
+    """The rules of the buckets that `uncovered` does not judge (`verdicts`)."""
+    caveats: list[str] = []
+    """Why a restore may lack acknowledged writes, although it is not refused."""
 
     @property
     def title(self) -> str:
@@ -250,15 +263,29 @@ class Backup(msgspec.Struct):
 
         For a backup of one region, only writes that were acknowledged in that region count.
         """
-        parts = self.parts if self.gaps is None else self.readable
-        if not parts:
+        if not (self.parts if self.gaps is None else self.readable):
             return 1, 1
-        newest = self.newest
-        replication = newest.replication()
+        replication = self._judged_replication()
+        return self._count_uncovered(replication), replication.ring.partitions
+
+    def uncovered_rules(self) -> list[WriteRule]:
+        """Return the rules of the buckets that may lack acknowledged writes. The backup must have a readable part."""
+        return uncovered_rules(self._judged_replication(), self._count_uncovered)
+
+    @property
+    def is_usable(self) -> bool:
+        """True if at most fragile buckets may lack acknowledged writes."""
+        return bool(self.readable) and set(self.uncovered_rules()) <= set(fragile_rules(self.newest.replication()))
+
+    def _judged_replication(self) -> Replication:
+        return self.newest.replication().without(self.ignored_rules)
+
+    def _count_uncovered(self, replication: Replication) -> int:
+        parts, newest = self.parts if self.gaps is None else self.readable, self.newest
         partitions = replication.ring.partitions
         older = [part.replication() for part in self.readable.values() if part.ring_version < replication.ring.version]
         if straddles_conversion([replication, *older]):
-            return partitions, partitions
+            return partitions
         receiving = [part.number for part in parts.values() if part.receives_hints]
         regions = {member.region: True for member in replication.ring.members if member.name in newest.members}
 
@@ -268,7 +295,7 @@ class Backup(msgspec.Struct):
 
         found = without(frozenset(), set())
         more = sum(without(nodes, lost) - found for nodes, lost in _gaps_by_nodes(self.gaps or {}, partitions).items())
-        return min(found + more, partitions), partitions
+        return min(found + more, partitions)
 
     def exclude(self, node: str, problem: str) -> None:
         """Stop using the part of `node`, and record `problem` as the reason."""
@@ -392,13 +419,6 @@ def read_existing(archive: Archive, backup_id: str) -> Backup:
         if not all(archive.has(backup, node, file) for file in part.files):
             backup.exclude(node, "some of its files are missing")
     return backup
-
-
-def good_backups(archive: Archive, node: str, count: int) -> list[str]:
-    """Return the ids of the latest `count` good backups that have a part of `node`, the latest first. A backup is good
-    if its parts in `archive` have every acknowledged write."""
-    backups = (read_existing(archive, backup_id) for backup_id in reversed(archive.ids()))
-    return list(islice((one.id for one in backups if node in one.parts and not one.uncovered()[0]), count))
 
 
 def chosen_backup(place: Path | Archive, backup_id: str | None) -> Backup:

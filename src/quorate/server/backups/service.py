@@ -53,7 +53,8 @@ from quorate.server.backups.history.shipping import Shipping
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
 from quorate.server.backups.object_store import SCHEME, ObjectStore
 from quorate.server.backups.parts import Archive, BackupFolder, Part, StoredFile, is_backup_id
-from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_good
+from quorate.server.backups.retention import Grade, Retention
+from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_grade
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, reason, write_document
 
@@ -316,7 +317,8 @@ class BackupService:
         return None if self._current_part is None else msgspec.convert(self._status_document().document, LastBackup)
 
     def prune(self, call: PruneBackups, reply: Reply[PrunedBackups]) -> None:
-        folder, keep = call.folder, call.keep
+        folder, keep = call.folder, Retention(call.keep, call.since_id)
+        grade = Grade.USABLE if call.usable else Grade.GOOD
         if self._is_writing() or self._is_pruning:
             reply(Failure("caller", "this node is still writing or removing a backup; try again later"))
             return
@@ -325,7 +327,7 @@ class BackupService:
         def remove() -> PrunedBackups:
             try:
                 if not folder.startswith(SCHEME):
-                    removed = prune(Path(folder), identity.name, keep, call.good_id)
+                    removed = prune(Path(folder), identity.name, keep, call.good_id, grade)
                     self._prune_history(folder, BackupFolder(Path(folder)), members)
                     return PrunedBackups(removed)
                 archive = S3Archive(ObjectStore(folder))
@@ -365,7 +367,7 @@ class BackupService:
             write_document(self._last_backup_path, _GoodBackup(self._identity.cluster_id, began_s))
             self._node.admin.inspection.last_backup_s = began_s
             if written is not None and written.backup_id == backup_id and not written.folder.startswith(SCHEME):
-                record_good(Path(written.folder), backup_id, self._identity.name)
+                record_grade(Path(written.folder), backup_id, self._identity.name, Grade.GOOD)
             return RecordedBackup(began_s)
 
         self._reply_from_thread(store, f"cannot record backup {backup_id}", reply)

@@ -37,20 +37,22 @@ from quorate.server.backups.parts import (
     PART_FILE_NAME,
     PIECE_BYTES,
     STORE_FOLDER_NAME,
+    USABLE_MARKER_NAME,
     Archive,
     BackupFolder,
     Part,
     StoredFile,
     folder_of,
-    good_backups,
     read_part,
     read_pieces,
 )
+from quorate.server.backups.retention import Grade, Retention, grade_in
 from quorate.server.backups.sealed_parts import seal_part, unseal_part
 from quorate.server.directory.json_files import reason, write_document
 
 Target = TypeVar("Target")
 _REMOVED_SUFFIX: Final = ".removed"
+_MARKER_NAMES: Final = {Grade.GOOD: GOOD_MARKER_NAME, Grade.USABLE: USABLE_MARKER_NAME}
 _CONCURRENT_REMOVAL_ERRNOS: Final = (errno.ENOENT, errno.ESTALE, errno.ENOTEMPTY, errno.EEXIST)
 """The errors that a node gets while another node removes the same files."""
 
@@ -296,34 +298,31 @@ def _own_parts(folder: Path, node: str) -> dict[str, Path]:
     return {backup_id: folder / backup_id / folder_of(node) for backup_id in BackupFolder(folder).ids()}
 
 
-def record_good(folder: Path, backup_id: str, node: str) -> None:
-    """Mark a backup as having every acknowledged write. A node cannot work that out from its own part alone."""
+def record_grade(folder: Path, backup_id: str, node: str, grade: Grade) -> None:
+    """Mark a backup as good or usable. A node cannot work that out from its own part alone."""
     with contextlib.suppress(FileNotFoundError):  # The part has failed, or was removed.
-        (folder / backup_id / folder_of(node) / GOOD_MARKER_NAME).touch()
+        (folder / backup_id / folder_of(node) / _MARKER_NAMES[grade]).touch()
 
 
-def backups_before(ids: list[str], good: list[str], keep: int) -> list[str]:
-    """Return the `ids` that are older than the latest `keep` backups in `good`, which has the latest first."""
-    return [backup_id for backup_id in ids if len(good) >= keep and backup_id < good[keep - 1]]
+def prune(folder: Path, node: str, retention: Retention, new_id: str, new_grade: Grade = Grade.GOOD) -> list[str]:
+    """Remove the expired backups, and return their ids. Raises `OSError`, or `BackupFailed` if a file remains.
 
-
-def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> list[str]:
-    """Remove the backups that are older than the latest `keep` good ones with a part of `node`, and return their ids.
-    Raises `OSError`, or `BackupFailed` if a file cannot be deleted.
-
-    `good_id` is the good backup that the caller has just made. If `folder` lacks some of its parts, the nodes write to
-    separate disks, and backups that `record_good` has marked count as good too.
+    `new_id` is the backup that the caller has just made. If `folder` lacks some of its parts, the nodes write to
+    separate disks, and the marks of `record_grade` count too.
 
     Other nodes' parts are removed as well. Otherwise those of a node that has left would stay forever.
     """
-    own = {one: part for one, part in _own_parts(folder, node).items() if (part / PART_FILE_NAME).exists()}
-    good = good_backups(BackupFolder(folder), node, keep)
-    if good_id is None and not good:  # Quorate 0.10's CLI sends no id, but prunes only after a good backup.
-        good_id = max(own, default=None)
-    if good_id is not None and good_id not in good:
-        record_good(folder, good_id, node)
-        good = [one for one in reversed(own) if one in good or (own[one] / GOOD_MARKER_NAME).exists()]
-    old = backups_before(BackupFolder(folder).ids(), good, keep)
+    archive, own = BackupFolder(folder), _own_parts(folder, node)
+    record_grade(folder, new_id, node, new_grade)
+    trusts_marks = grade_in(archive, node, new_id) < new_grade
+
+    def grade_of(backup_id: str) -> Grade:
+        grades, part = [grade_in(archive, node, backup_id)], own[backup_id]
+        if trusts_marks and (part / PART_FILE_NAME).exists():
+            grades += [grade for grade, name in _MARKER_NAMES.items() if (part / name).exists()]
+        return max(grades)
+
+    old = retention.expired(list(own), grade_of)
     for backup_id in old:
         # Rename first, so that a half-removed backup does not look damaged. Another node may be removing the same
         # backup.

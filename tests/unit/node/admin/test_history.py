@@ -79,12 +79,21 @@ def test_the_key_reaches_no_history_no_candidate_and_no_detached_copy(cluster):
     assert isinstance(turn_on(cluster, key_id=""), Failure), "an encrypted history is not continued in plaintext"
 
 
-def test_the_window_ends_with_the_last_second_that_two_of_three_nodes_have(cluster):
-    for number, last_s in {1: 90, 2: 70, 3: 50}.items():
+def announce(cluster, *last_seconds):
+    for number, last_s in enumerate(last_seconds, 1):
         standing = msgspec.msgpack.decode(cluster.engines[number].get(Space.META, STANDING_KEY), type=Standing)
         cluster.nodes[number].admin.history.announce([Span(10 * number, last_s, number, standing)])
     cluster.world.run(1_000)
+
+
+def test_the_window_ends_with_the_last_second_that_two_of_three_nodes_have(cluster):
+    announce(cluster, 90, 70, 50)
     assert [node.admin.history.window for node in cluster.nodes.values()] == [(20, 70)] * 3
+
+
+def test_a_window_that_ends_in_the_future_is_not_reported(cluster):
+    announce(cluster, *[position(cluster, 1).second + 30] * 3)
+    assert cluster.nodes[1].admin.history.report().latest_s is None
 
 
 def test_without_a_history_no_mark_is_written_or_sent(cluster):

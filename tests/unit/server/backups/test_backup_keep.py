@@ -7,14 +7,18 @@ import os
 import queue
 from types import SimpleNamespace
 
+import click
 import pytest
 from obstore.store import MemoryStore
 
+from quorate.cli.recovery.keep import parse_keep
+from quorate.dynamo.ring.buckets import BucketTable
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.retention import Grade, Retention
 from quorate.server.backups.service import BackupService
 from quorate.server.backups.writer import BackupFailed, prune
-from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node
+from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node, make_metadata
 
 MEMBERS = ["n1", "n2", "n3"]
 
@@ -38,20 +42,19 @@ def back_up(nodes, backup_id):
         node.back_up(backup_id)
 
 
-def prune_backups(node, keep, good_id):
+def prune_backups(node, keep, new_id, grade=Grade.GOOD):
     if node.s3 is not None:
-        return S3Archive(node.s3).prune(node.name, keep, MEMBERS)
-    return prune(node.folder, node.name, keep, *filter(None, [good_id]))
+        return S3Archive(node.s3).prune(node.name, Retention(keep), MEMBERS)
+    return prune(node.folder, node.name, Retention(keep), new_id, grade)
 
 
-@pytest.mark.parametrize("named", [True, pytest.param(False, id="command line of 0.10", marks=pytest.mark.extended)])
-def test_pruning_does_not_count_failed_backups_among_those_to_keep(nodes, named):
+def test_pruning_does_not_count_failed_backups_among_those_to_keep(nodes):
     found = []
     for backup_id in BACKUP_IDS:
         is_good = backup_id != BACKUP_IDS[1]
         back_up(nodes if is_good else nodes[:1], backup_id)
         if is_good:
-            found.append(prune_backups(nodes[0], 2, backup_id if named else None))
+            found.append(prune_backups(nodes[0], 2, backup_id))
     assert found == [[], [], BACKUP_IDS[:2]]
 
 
@@ -61,6 +64,35 @@ def test_a_later_partial_backup_does_not_cause_the_current_backup_to_be_pruned(n
     back_up(nodes, BACKUP_IDS[1])
     back_up(nodes[:1], BACKUP_IDS[2])
     assert prune_backups(nodes[0], 1, BACKUP_IDS[1]) == BACKUP_IDS[:1]
+
+
+@pytest.mark.extended
+def test_backups_that_fail_only_a_fragile_bucket_count_but_the_last_good_one_stays(nodes):
+    back_up(nodes, BACKUP_IDS[0])
+    found = [prune_backups(nodes[0], 1, BACKUP_IDS[0])]
+    for node in nodes:
+        node.metadata = make_metadata(3, BucketTable(3).changed(b"carts", {"r": "1", "w": "1"}))
+    for backup_id in BACKUP_IDS[1:3]:
+        back_up(nodes, backup_id)
+        found.append(prune_backups(nodes[0], 1, backup_id, Grade.USABLE))
+    assert found == [[], [], [BACKUP_IDS[1]]]
+
+
+@pytest.mark.parametrize(
+    ("keep", "failed", "expired"), [("1d", None, 2), ("25h", None, 1), ("1d", 2, 1), ("4d", None, 0)]
+)
+def test_a_period_keeps_a_good_backup_from_before_its_start(keep, failed, expired):
+    call = parse_keep(keep).call("/backups", BACKUP_IDS[-1], is_good=True)
+    grades = {one: Grade.FAILED if place == failed else Grade.GOOD for place, one in enumerate(BACKUP_IDS)}
+    assert Retention(call.keep, call.since_id).expired(BACKUP_IDS, grades.get) == BACKUP_IDS[:expired]
+
+
+@pytest.mark.parametrize(
+    "text", ["0", "10001", "9" * 5000, "6m", "0d", "-1d", "1.5", "", "30 days", "²"], ids=lambda text: text[:8]
+)
+def test_keep_refuses_what_is_no_count_and_no_long_period(text):
+    with pytest.raises(click.BadParameter):
+        parse_keep(text)
 
 
 def raise_panic(*_):

@@ -20,6 +20,7 @@ from quorate.server.backups.parts import (
     folder_of,
     verify,
 )
+from quorate.server.backups.retention import Retention
 from quorate.server.backups.writer import BackupFailed, PartWriter, prune
 from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node
 
@@ -158,9 +159,9 @@ def test_pruning_old_backups_also_removes_the_parts_of_nodes_that_have_left(node
         node.back_up(backup_id)
     (node.folder / BACKUP_IDS[0] / "n9").mkdir()
     (node.folder / "notes").mkdir()
-    assert prune(node.folder, "n2", 1) == [], "it has no part in any"
-    assert prune(node.folder, "n1", 4) == []
-    assert prune(node.folder, "n1", 2) == BACKUP_IDS[:2]
+    assert prune(node.folder, "n2", Retention(1), BACKUP_IDS[-1]) == [], "it has no part in any"
+    assert prune(node.folder, "n1", Retention(4), BACKUP_IDS[-1]) == []
+    assert prune(node.folder, "n1", Retention(2), BACKUP_IDS[-1]) == BACKUP_IDS[:2]
     assert BackupFolder(node.folder).ids() == BACKUP_IDS[2:]
     assert sorted(entry.name for entry in node.folder.iterdir()) == [*BACKUP_IDS[2:], "cluster", "notes"]
     assert len(keys_in_backup(BACKUP_IDS[3], node)) == 0, "shared files stay"

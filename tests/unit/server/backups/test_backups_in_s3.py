@@ -15,10 +15,12 @@ from quorate.base.errors import CallerError, DamagedBlock, StartupError, Unavail
 from quorate.base.ports import Space
 from quorate.cli.main import run
 from quorate.cli.recovery.backup import _read_for_list
+from quorate.server.backups.history.archive import open_history
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.local_copy import drop_redundant_parts, fetch_backup, fetch_table
 from quorate.server.backups.object_store import ObjectStore, _translate_error
 from quorate.server.backups.parts import chosen_backup, verify
+from quorate.server.backups.retention import Retention
 from quorate.server.backups.writer import BackupFailed
 from tests.support.processes.free_ports import held_port
 from tests.unit.server.backups.backup_nodes import Node
@@ -66,13 +68,13 @@ def test_a_file_is_uploaded_once_and_outlives_the_backup_that_uploaded_it(store,
     for node in nodes:
         node.write(b"second")
         node.back_up(SECOND)
-    assert [S3Archive(store).prune(node.name, 1, ["n1", "n2"]) for node in nodes] == [[FIRST], []]
+    assert [S3Archive(store).prune(node.name, Retention(1), ["n1", "n2"]) for node in nodes] == [[FIRST], []]
     assert backups_by_table_file(store, "n1") == backups_by_table_file(store, "n2") == [FIRST, SECOND]
     assert not nodes_with_bad_parts(store, SECOND, tmp_path)
     assert store.size("files/n1/notes.txt") == 4
 
     nodes[0].back_up(THIRD, full=True)
-    S3Archive(store).prune("n1", 1, ["n1"])
+    S3Archive(store).prune("n1", Retention(1), ["n1"])
     assert (backups_by_table_file(store, "n1"), backups_by_table_file(store, "n2")) == ([THIRD, THIRD], []), (
         "n2 has left the cluster"
     )
@@ -110,7 +112,7 @@ def test_pruning_spares_the_files_that_another_member_is_uploading(store, nodes,
 
     def upload_and_prune(name, pieces, size):
         upload(name, pieces, size)
-        S3Archive(store).prune("n1", 1, ["n1", "n2"])
+        S3Archive(store).prune("n1", Retention(1), ["n1", "n2"])
 
     monkeypatch.setattr(store, "upload", upload_and_prune)
     nodes[1].write(b"second")
@@ -150,7 +152,7 @@ def test_no_file_is_pruned_while_a_file_list_is_unreadable(store, nodes):
     nodes[0].back_up(SECOND, full=True)
     store.upload(f"parts/{FIRST}/n1.json", [b"{"], 1)
     with pytest.raises(StartupError, match="damaged"):
-        S3Archive(store).prune("n1", 5, ["n1", "n2"])
+        S3Archive(store).prune("n1", Retention(5), ["n1", "n2"])
     assert backups_by_table_file(store, "n1") == [FIRST, SECOND]
 
 
@@ -247,7 +249,7 @@ def test_leftovers_that_cannot_be_deleted_do_not_block_a_backup(store, nodes, tm
         for node in nodes:
             node.back_up(THIRD)
     assert not nodes_with_bad_parts(store, THIRD, tmp_path)
-    S3Archive(store).prune("n1", 7, ["n1", "n2"])
+    S3Archive(store).prune("n1", Retention(7), ["n1", "n2"])
     assert SECOND not in backups_by_table_file(store, "n1")
 
 
@@ -284,6 +286,22 @@ def test_a_backup_under_retention_stays_whole_while_older_ones_are_removed(store
 
     store._store = Mock(wraps=objects, delete=delete_unless_retained)
     with pytest.raises(CallerError, match="retention"):
-        S3Archive(store).prune("n1", 1, ["n1", "n2"])
+        S3Archive(store).prune("n1", Retention(1), ["n1", "n2"])
     assert S3Archive(store).ids() == backups_by_table_file(store, "n1") == [SECOND, THIRD]
     assert not nodes_with_bad_parts(store, SECOND, tmp_path)
+
+
+def test_backups_and_the_history_replace_no_object(store, nodes, tmp_path, monkeypatch):
+    monkeypatch.setattr(store, "upload", upload := Mock(wraps=store.upload))
+    nodes[0].back_up(SECOND)
+    (tmp_path / "description").write_bytes(b"the same")
+    for _ in range(2):
+        open_history(store).put("n1", tmp_path / "description", nodes[0].cluster_id)
+    names = [call.args[0] for call in upload.call_args_list]
+    assert len(set(names)) == len(names) and all(SECOND in name for name in names[:-1])
+
+
+def test_a_part_that_has_lost_a_file_is_no_base_of_the_history(store, nodes):
+    assert [part.backup for part in open_history(store).parts("n1")] == [FIRST]
+    store.delete([next(iter(S3Archive(store).files_of("n1")))])
+    assert not list(open_history(store).parts("n1"))

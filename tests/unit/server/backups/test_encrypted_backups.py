@@ -21,6 +21,7 @@ from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.server.backups.encryption import BackupKey, KeyRecipient, encrypted_size
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.retention import Retention
 from quorate.server.backups.selection import EVERYTHING, Selection
 from quorate.server.backups.writer import BackupFailed, prune
 from quorate.server.directory.json_files import encode_document
@@ -101,7 +102,11 @@ def test_backups_share_files_only_under_one_key_and_are_pruned_without_it(node):
         progress = node.back_up(backup_id)
         shares.append(progress.copied_bytes < progress.total_bytes)
     assert shares == [False, False, True, False]
-    removed = S3Archive(node.s3).prune("n1", 2, ["n1"]) if node.s3 else prune(node.folder, "n1", 2, FOURTH)
+    removed = (
+        S3Archive(node.s3).prune("n1", Retention(2), ["n1"])
+        if node.s3
+        else prune(node.folder, "n1", Retention(2), FOURTH)
+    )
     assert removed == [FIRST, SECOND]
     for backup_id, key in ((THIRD, KEY), (FOURTH, OTHER_KEY)):
         backup = verify(node, backup_id, [KEY, OTHER_KEY])

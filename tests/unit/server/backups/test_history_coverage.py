@@ -9,11 +9,12 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import Stage, staged
-from quorate.interface.backups.coverage import replication_of
+from quorate.interface.backups.coverage import buckets_with, replication_of
 from quorate.interface.backups.history import (
     EMPTY_STORE,
     Base,
     Description,
+    Interval,
     NodeHistory,
     Position,
     Segment,
@@ -152,3 +153,24 @@ def test_the_successor_of_a_dead_host_counts_while_it_bootstraps(is_stopped, mis
         for number in {one.number for one in ring.members} - missing
     ]
     assert bool(covered_seconds(spans)) == is_covered
+
+
+@pytest.mark.parametrize(
+    "fragile", [{"r": "1", "w": "1"}, {"n": "1", "r": "1", "w": "1"}, {"n": "2", "r": "1", "w": "2"}]
+)
+def test_a_bucket_that_tolerates_no_lost_host_ends_only_its_own_history(fragile):
+    metadata = make_metadata(3, BucketTable(3).changed(b"carts", fragile))
+    spans = [
+        span(number, 1, last_s, replication=replication_of(metadata)) for number, last_s in enumerate((30, 20, 10), 1)
+    ]
+    assert (covered_seconds(spans), covered_seconds(spans, Interval.is_usable)) == ([(1, 10)], [(1, 20)])
+    assert [buckets_with(one.uncovered_rules(), metadata) for one in intervals(spans)] == [
+        [],
+        ["carts"],
+        ["*", "carts"],
+    ]
+
+
+def test_a_second_that_covers_no_bucket_is_never_usable():
+    replication = replication_of(make_metadata(3, BucketTable(3).changed(b"", {"r": "1", "w": "1"})))
+    assert not covered_seconds([span(number, 1, 9, replication=replication) for number in (1, 2)], Interval.is_usable)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import random
+import threading
 from contextlib import closing
-from functools import partial
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -15,13 +16,13 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
 from quorate.interface.backups.coverage import replication_of
-from quorate.interface.backups.history import Base, NodeHistory, Position, Standing
+from quorate.interface.backups.history import Base, Description, NodeHistory, Position, Segment, Standing
 from quorate.metadata.history import HistorySetting
 from quorate.replica.history.roll_forward import replay
 from quorate.replica.history.rows import MARK_KEY, STANDING_KEY, Mark
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.archive import open_history, prune_history, read_segments
-from quorate.server.backups.history.moments import read_steps
+from quorate.server.backups.history.segment_reader import SEGMENTS_IN_FLIGHT, SegmentReader
 from quorate.server.backups.history.spool import Spool, held_files, remove_read_logs, spooled_segments, trim
 from quorate.storage.documents import add_checksum
 from tests.unit.server.backups.backup_nodes import make_metadata
@@ -67,9 +68,10 @@ class Store:
         return [(span.first_s, span.last_s) for span in self.history(*bases).spans()]
 
     def replayed(self, second, run=1):
-        with closing(ScratchStore(self.path / f"replayed{second}")) as store:
-            steps = partial(read_steps, self.files, "n1", [KEY], self.path)
-            replay(store, self.history().route(Position(run, second)), second, steps)
+        route = self.history().route(Position(run, second))
+        reader = SegmentReader(self.files, "n1", [KEY], self.path, route.segments)
+        with closing(ScratchStore(self.path / f"replayed{second}")) as store, closing(reader):
+            replay(store, route, second, reader.steps)
             return [dict(store.scan(space, b"", b"\xff")) for space in Space]
 
 
@@ -182,3 +184,17 @@ def test_pruning_removes_old_segments_of_this_node_and_of_former_members_only(st
     left = {one: [found.last_s for found in read_segments(store.files, one, {})] for one in store.files.folders()}
     assert left == {"former": [102], "member": [100, 101, 102], "n1": [102]}
     assert len(list(store.spool.glob("*.description"))) == 1
+
+
+def test_segments_are_downloaded_in_parallel_and_leave_no_files(tmp_path):
+    together = threading.Barrier(SEGMENTS_IN_FLIGHT, timeout=30)
+
+    def pieces(folder, name):
+        together.wait()
+        yield b"no table"
+
+    segments = [Segment(n, n + 1, Description(1, None, None), str(n)) for n in range(SEGMENTS_IN_FLIGHT)]
+    reader = SegmentReader(SimpleNamespace(pieces=pieces), "n1", [], tmp_path, segments)
+    with closing(reader), pytest.raises(DamagedRecord, match="segment 3 is damaged"):
+        next(reader.steps(segments[3]))
+    assert not list(tmp_path.iterdir())

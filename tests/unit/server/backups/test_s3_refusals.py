@@ -108,3 +108,9 @@ def test_a_retained_object_is_reported_and_the_others_are_deleted(server, refusa
     with pytest.raises(CallerError, match="retention"):
         ObjectStore("s3://bucket").delete(map(str, range(100)))
     assert len(server.accepted) == 99
+
+
+def test_an_upload_that_gets_404_is_a_failure_and_not_a_missing_file(server):
+    server.refuse = lambda _: (404, "", "page not found")
+    with pytest.raises(QuorateError, match="404"):
+        upload(1)

@@ -7,13 +7,15 @@ the rules of a restore, without reading the destination. A node that lacks some 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, PeerError, StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_17
+from quorate.interface.backups.coverage import WriteRule, buckets_with
 from quorate.interface.backups.history import Interval, Span, intervals
 from quorate.interface.calls.backups import HistoryStatus
 from quorate.interface.reports.node_report import HistoryReport
@@ -27,10 +29,22 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
 
 _LATEST_SPANS_SENT: Final = 3
+_BUCKETS_REPORTED_MAX: Final = 20
 _GATHERING_MS: Final = 200
 """All nodes upload at the same time, so the window is computed once for all their messages."""
 _AHEAD_S_MAX: Final = 60
+_LATEST_AHEAD_S_MAX: Final = 5
+"""A window that ends further in the future is not reported: its last seconds lack the writes that are still to come."""
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
+
+
+class _Window(NamedTuple):
+    earliest_s: int
+    latest_s: int
+    lacking: list[WriteRule]
+    """The rules of the buckets for which `latest_s` is not covered."""
+    complete_s: int
+    """The latest second that is covered for all buckets, or 0."""
 
 
 class History(Component):
@@ -42,7 +56,7 @@ class History(Component):
         super().__init__(node)
         self._decisions = decisions
         self.marks = Marks(node, on_disk_failed)
-        self.window: tuple[int, int] | None = None
+        self._window: _Window | None = None
         self.problem = ""
         """Why this node's changes do not reach the history. The server sets it, like `spooled_bytes`."""
         self.spooled_bytes = 0
@@ -54,6 +68,13 @@ class History(Component):
     def destination(self) -> str:
         setting = self._view.metadata.history
         return "" if setting is None else setting.destination
+
+    @property
+    def window(self) -> tuple[int, int] | None:
+        found = self._window
+        if found is None or found.latest_s > self._ports.clock.wall_ms() // 1000 + _LATEST_AHEAD_S_MAX:
+            return None
+        return found.earliest_s, found.latest_s
 
     def turn_on(self, destination: str, key_id: str, key: bytes, reply: Reply[HistoryStatus]) -> None:
         def change(present: ClusterMetadata) -> ClusterMetadata:
@@ -89,12 +110,16 @@ class History(Component):
                 "--history` with a new destination"
             )
         earliest_s, latest_s = self.window or (None, None)
-        return HistoryReport(setting.destination, setting.key_id, earliest_s, latest_s, self.spooled_bytes, problem)
+        report = HistoryReport(setting.destination, setting.key_id, earliest_s, latest_s, self.spooled_bytes, problem)
+        if latest_s is None or self._window is None or not self._window.lacking:
+            return report
+        names = buckets_with(self._window.lacking, self._view.metadata)[:_BUCKETS_REPORTED_MAX]
+        return replace(report, incomplete_buckets=names, complete_s=self._window.complete_s)
 
     def on_ring(self) -> None:
         self.marks.on_ring()
         if self._spans_by_member and not self._present_spans():
-            self._spans_by_member, self.window = {}, None
+            self._spans_by_member, self._window = {}, None
 
     def announce(self, spans: Sequence[Span]) -> None:
         """Send the seconds that this node can restore to its peers."""
@@ -125,13 +150,19 @@ class History(Component):
 
     async def _find_window(self) -> None:
         found = list(intervals(self._present_spans()))
-        latest = await self._first_covered(found[::-1])
-        earliest = latest and await self._first_covered(found)
-        self.window = (earliest.first_s, latest.last_s) if earliest and latest else None
+        counts = Interval.is_usable if self._view.level >= LEVEL_0_17 else Interval.is_covered
+        latest = await self._first(counts, found[::-1])
+        earliest = latest and await self._first(counts, found)
+        if earliest is None or latest is None:
+            self._window = None
+            return
+        complete = await self._first(Interval.is_covered, found[::-1])
+        lacking = [] if complete is latest else latest.uncovered_rules()
+        self._window = _Window(earliest.first_s, latest.last_s, lacking, complete.last_s if complete else 0)
 
-    async def _first_covered(self, candidates: list[Interval]) -> Interval | None:
+    async def _first(self, counts: Callable[[Interval], bool], candidates: list[Interval]) -> Interval | None:
         for interval in candidates:
-            if interval.is_covered():
+            if counts(interval):
                 return interval
             await pause(self._ports, 1)  # Each check visits all partitions.
         return None

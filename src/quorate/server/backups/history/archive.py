@@ -26,9 +26,17 @@ from quorate.base.errors import CallerError, NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_16
 from quorate.base.limits import BACKUP_FREE_FRACTION_MIN
 from quorate.interface.backups.history import Base, Description, Segment
-from quorate.server.backups.in_s3 import S3Archive
+from quorate.server.backups.in_s3 import S3Archive, file_object_name
 from quorate.server.backups.object_store import SCHEME, ObjectStore
-from quorate.server.backups.parts import CLUSTER_MARKER_NAME, BackupFolder, Part, folder_of, read_part, read_pieces
+from quorate.server.backups.parts import (
+    CLUSTER_MARKER_NAME,
+    STORE_FOLDER_NAME,
+    BackupFolder,
+    Part,
+    folder_of,
+    read_part,
+    read_pieces,
+)
 from quorate.server.directory.json_files import raise_os_errors_as
 
 FOLDER_NAME: Final = "history"
@@ -77,7 +85,7 @@ class HistoryFiles(Protocol):
     def delete(self, folder: str, names: Collection[str]) -> None: ...
 
     def parts(self, node: str) -> Iterator[Part]:
-        """Yield the readable parts of `node` in the backups beside the history."""
+        """Yield the parts of `node` in the backups beside the history, if they are readable and have all files."""
 
 
 def open_history(place: str | Path | ObjectStore) -> HistoryFiles:
@@ -130,7 +138,8 @@ class _InFolder:
     def parts(self, node: str) -> Iterator[Part]:
         for backup_id in BackupFolder(self._backups).ids():
             with contextlib.suppress(StartupError):
-                if (part := read_part(self._backups / backup_id / folder_of(node))) is not None:
+                part = read_part(path := self._backups / backup_id / folder_of(node))
+                if part is not None and all((path / STORE_FOLDER_NAME / one.name).exists() for one in part.files):
                     yield part
 
 
@@ -148,16 +157,19 @@ class _InS3:
         return self._store.pieces(f"{FOLDER_NAME}/{folder}/{name}")
 
     def put(self, folder: str, source: Path, cluster_id: str) -> None:
-        self._store.upload(f"{FOLDER_NAME}/{folder}/{source.name}", read_pieces(source), source.stat().st_size)
+        self._store.upload_once(f"{FOLDER_NAME}/{folder}/{source.name}", read_pieces(source), source.stat().st_size)
 
     def delete(self, folder: str, names: Collection[str]) -> None:
         self._store.delete(f"{FOLDER_NAME}/{folder}/{name}" for name in names)
 
     def parts(self, node: str) -> Iterator[Part]:
         archive = S3Archive(self._store)
+        stored = archive.files_of(node)
         for backup_id in archive.ids(node):
             with contextlib.suppress(StartupError, FileNotFoundError):
-                yield archive.part(backup_id, folder_of(node))
+                part = archive.part(backup_id, folder_of(node))
+                if all(file_object_name(node, one) in stored for one in part.files):
+                    yield part
 
 
 def bases_of(parts: Iterable[Part]) -> dict[Base, Part]:
@@ -169,9 +181,9 @@ def read_segments(files: HistoryFiles, folder: str, descriptions: dict[str, Desc
 
     `descriptions` caches the descriptions by their names.
     """
-    segments = []
-    for name in files.names(folder):
-        if (parsed := parse_segment_name(name)) is None:
+    segments, names = [], dict.fromkeys(files.names(folder))
+    for name in names:
+        if (parsed := parse_segment_name(name)) is None or parsed[2] not in names:
             continue
         after_s, last_s, described_in = parsed
         if descriptions.get(described_in) is None:

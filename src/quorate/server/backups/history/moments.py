@@ -1,7 +1,8 @@
 """Reads a history, and turns one of its seconds into an ordinary backup in a temporary folder.
 
 Each node's store is rebuilt by itself, one segment at a time, so the memory does not depend on the history's length.
-A node whose base or segments are damaged counts as missing, and the usual rules decide whether the others suffice.
+If a node's base is damaged, an earlier one takes its place. A node that is left without a route counts as missing, and
+the usual rules decide whether the others suffice.
 """
 
 from __future__ import annotations
@@ -18,12 +19,13 @@ from typing import Final
 import msgspec
 
 from quorate import __version__
-from quorate.adapters.storage.history.replay import ScratchStore, link_store, read_segment
+from quorate.adapters.storage.history.replay import ScratchStore, link_store
 from quorate.base.errors import CallerError, DamagedRecord
 from quorate.base.ports import Space
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import (
     Base,
+    Interval,
     NodeHistory,
     Position,
     Route,
@@ -36,8 +38,9 @@ from quorate.interface.backups.history import (
 from quorate.replica.history.net_changes import Step
 from quorate.replica.history.roll_forward import add_records, read_tails, replay, unapplied_records
 from quorate.replica.history.rows import MARK_KEY, RING_KEY, TRACES_KEY, RingRow, decode_mark
-from quorate.server.backups.encryption import BackupKey, NotAuthentic, require_library
-from quorate.server.backups.history.archive import HistoryFiles, bases_of, encryption_context, read_segments
+from quorate.server.backups.encryption import BackupKey
+from quorate.server.backups.history.archive import HistoryFiles, bases_of, read_segments
+from quorate.server.backups.history.segment_reader import SegmentReader, key_for
 from quorate.server.backups.local_copy import fetch_backup
 from quorate.server.backups.parts import (
     Archive,
@@ -52,7 +55,6 @@ from quorate.server.backups.sealed_parts import unseal_backup
 from quorate.server.directory.json_files import raise_os_errors_as
 
 _LISTINGS_IN_FLIGHT: Final = 8
-_decode_step: Final = msgspec.msgpack.Decoder(Step).decode
 
 
 class Catalog:
@@ -76,9 +78,9 @@ class Catalog:
     def spans(self) -> list[Span]:
         return [span for found in self.segments.values() for span in NodeHistory(found, self.bases).spans()]
 
-    def covered(self) -> list[tuple[int, int]]:
+    def covered(self, counts: Callable[[Interval], bool] = Interval.is_covered) -> list[tuple[int, int]]:
         """Return the first and last second of each range that can be restored."""
-        return covered_seconds(self.spans())
+        return covered_seconds(self.spans(), counts)
 
     def routes(self, second: int) -> Iterator[tuple[str, Span, Route]]:
         """Yield the folder, span and route of each member that can restore `second`."""
@@ -86,39 +88,12 @@ class Catalog:
         folders = {one.description.run: folder for folder, found in self.segments.items() for one in found}
         for interval in intervals(spans):
             for span in interval.spans if interval.first_s <= second <= interval.last_s else ():
-                route = NodeHistory(self.segments[folders[span.run]], self.bases).route(Position(span.run, second))
+                route = self.route(folders[span.run], Position(span.run, second))
                 assert route is not None
                 yield folders[span.run], span, route
 
-
-def key_for(segment: Segment, keys: Sequence[BackupKey]) -> BackupKey | None:
-    """Return the key that decrypts `segment`, or None if it is not encrypted. Raises `CallerError`."""
-    wanted = segment.description.key_id
-    if not wanted:
-        return None
-    require_library()
-    key = next((one for one in keys if one.id == wanted), None)
-    if key is None:
-        raise CallerError(f"the history is encrypted with key {wanted}. Name a file that has this key with --key-file")
-    return key.for_history()
-
-
-def read_steps(
-    files: HistoryFiles, folder: str, keys: Sequence[BackupKey], scratch: Path, segment: Segment
-) -> Generator[Step]:
-    """Download a segment to `scratch`, and yield its steps. Raises `DamagedRecord` if it is missing or damaged."""
-    path, pieces = scratch / "segment", files.pieces(folder, segment.name)
-    if (key := key_for(segment, keys)) is not None:
-        pieces = key.decrypt(pieces, encryption_context(folder, segment.name))
-    with raise_os_errors_as(CallerError, f"cannot copy the segment {folder}/{segment.name} to {scratch.parent}"):
-        try:
-            with path.open("wb") as out:
-                out.writelines(pieces)
-            yield from map(_decode_step, read_segment(path))
-        except FileNotFoundError:
-            raise DamagedRecord(f"the segment {segment.name} is missing") from None
-        except (NotAuthentic, DamagedRecord, msgspec.DecodeError):
-            raise DamagedRecord(f"the segment {segment.name} is damaged") from None
+    def route(self, folder: str, position: Position) -> Route | None:
+        return NodeHistory(self.segments[folder], self.bases).route(position)
 
 
 class Moment:
@@ -131,20 +106,25 @@ class Moment:
         self._keys = keys
         self._routes = list(catalog.routes(second))
         self.segments = [segment for _, _, route in self._routes for segment in route.segments]
+        self.fallbacks: list[str] = []
+        """A message for each damaged base that an earlier one has replaced."""
         self._backup = Backup(time.strftime(ID_FORMAT, time.gmtime(second)), folder, {}, {}, moment=utc_text(second))
 
     def build(self, on_segment: Callable[[], None]) -> Backup:
         """Raises `CallerError` for a missing key, and `StorageError` if the temporary folder fails."""
         for segment in self.segments:  # Refuse a missing key before any long download.
             key_for(segment, self._keys)
-        backup, tails = self._backup, {}
+        backup, files, tails = self._backup, self._catalog.files, {}
         for folder, span, route in self._routes:
             standing = span.standing
             node = next(one.name for one in standing.replication.ring.members if one.number == standing.number)
             try:
-                self._copy_base(route, node)
-                with closing(ScratchStore(backup.store_of(node))) as store:
-                    replay(store, route, self._second, partial(self._steps_of, folder, on_segment))
+                route = self._begin_route(folder, Position(span.run, self._second), route, node)  # noqa: PLW2901
+                with (
+                    closing(ScratchStore(backup.store_of(node))) as store,
+                    closing(SegmentReader(files, folder, self._keys, backup.path, route.segments)) as reader,
+                ):
+                    replay(store, route, self._second, partial(self._steps_of, folder, reader, on_segment))
                     tails[standing.number] = read_tails(store)
                     backup.parts[node] = self._describe(store, node, span)
             except DamagedRecord as error:
@@ -155,13 +135,30 @@ class Moment:
                 add_records(store, records[part.number])
         return backup
 
-    def _steps_of(self, folder: str, on_segment: Callable[[], None], segment: Segment) -> Generator[Step]:
+    def _steps_of(
+        self, folder: str, reader: SegmentReader, on_segment: Callable[[], None], segment: Segment
+    ) -> Generator[Step]:
         on_segment()
         try:
-            yield from read_steps(self._catalog.files, folder, self._keys, self._backup.path, segment)
+            yield from reader.steps(segment)
         except DamagedRecord:
             self._catalog.segments[folder].remove(segment)
             raise
+
+    def _begin_route(self, folder: str, position: Position, route: Route, node: str) -> Route:
+        """Copy the latest intact base that leads to `position`, and return its route. Raises `DamagedRecord`."""
+        while True:
+            try:
+                self._copy_base(route, node)
+            except DamagedRecord as error:
+                longer = self._catalog.route(folder, position)
+                if longer is None or longer == route:
+                    raise
+                self.fallbacks.append(f"{node} starts from an earlier backup, because {error}")
+                self.segments += longer.segments[: len(longer.segments) - len(route.segments)]
+                route = longer
+            else:
+                return route
 
     def _copy_base(self, route: Route, node: str) -> None:
         """Put the store with which `route` begins into the moment's folder. Raises `DamagedRecord`."""

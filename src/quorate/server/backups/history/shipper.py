@@ -49,6 +49,9 @@ REREAD: Final = b"reread\n"
 NICENESS: Final = 5
 """On a busy core, this leaves the shipper a quarter of the time, which is more than it needs to keep up."""
 _RETRY_S: Final = 5.0
+_LISTING_INTERVAL_S_MIN: Final = 20.0
+_LISTED_SEGMENTS_PER_S: Final = 50
+"""The destination is listed regularly, because others may remove its files. A longer history is listed less often."""
 _MARK_DELAY_S: Final = 0.2
 """The time after a full second by which the node has written its mark."""
 _FILE_PATTERN: Final = re.compile(r"/history/[^/\s]+/[0-9a-f-]+\.(segment|description)")
@@ -81,6 +84,7 @@ class Shipper:
         self.upload_is_due = threading.Event()
         self.listing_is_due = threading.Event()
         self.listing_is_due.set()
+        self._next_listing_s = 0.0
         self._segments: list[Segment] = []
         self._descriptions: dict[str, Description | None] = {}
         self._bases: list[Base] = []
@@ -100,7 +104,7 @@ class Shipper:
         while True:
             self.upload_is_due.clear()
             has_worked = self._attempt(self._upload, f"cannot write to {self._order.setting.destination}")
-            self.upload_is_due.wait(None if has_worked else _RETRY_S)
+            self.upload_is_due.wait(max(0.0, self._next_listing_s - time.monotonic()) if has_worked else _RETRY_S)
 
     def _attempt(self, work: Callable[[], None], failure: str) -> bool:
         before = self._problems.get(failure)
@@ -123,9 +127,12 @@ class Shipper:
     def _upload(self) -> None:
         try:
             for file in spooled_segments(Path(self._order.spool)):
-                with contextlib.suppress(FileNotFoundError):  # The node has removed it, because the spool was full.
+                try:
                     self._upload_segment(file)
-            if self.listing_is_due.is_set():
+                except FileNotFoundError:
+                    if file.exists():  # Otherwise the node has removed it, because the spool was full.
+                        raise
+            if self.listing_is_due.is_set() or time.monotonic() >= self._next_listing_s:
                 self.listing_is_due.clear()
                 self._list_destination()
         except BaseException:
@@ -141,11 +148,14 @@ class Shipper:
         if parsed is None:
             return
         after_s, last_s, described_in = parsed
+        if not file.with_name(described_in).exists():  # The spool is damaged. Leave a gap, and upload what follows.
+            file.unlink()
+            return
         if described_in not in self._descriptions:
             body = file.with_name(described_in).read_bytes()
             self._descriptions[described_in] = decode_description(described_in, body)
         if (description := self._descriptions[described_in]) is not None:
-            # Always upload the description, because --keep may have removed it with the segments before this one.
+            # Always offer the description, because --keep may have removed it with the segments before this one.
             for one in (file.with_name(described_in), file):
                 self._files.put(self._folder, one, self._order.cluster_id)
             self._segments.append(Segment(after_s, last_s, description, file.name))
@@ -156,6 +166,8 @@ class Shipper:
         self._segments = read_segments(self._files, self._folder, self._descriptions)
         used = {id(one.description) for one in self._segments}
         self._descriptions = {name: one for name, one in self._descriptions.items() if id(one) in used}
+        interval_s = max(_LISTING_INTERVAL_S_MIN, len(self._segments) / _LISTED_SEGMENTS_PER_S)
+        self._next_listing_s = time.monotonic() + interval_s
 
     def _report(self) -> None:
         with self._reporting:
