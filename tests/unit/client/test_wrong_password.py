@@ -15,8 +15,11 @@ from quorate.base.limits import LOGIN_PATIENCE_MS
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link, PasswordRefused
 from quorate.client.connections.sockets import Connection
+from quorate.interface.calls.members import ListMembers
+from quorate.interface.reports.documents import MembersDocument
 from tests.support.protocols.client_fakes import NEVER_REPLY, FakeCluster, FakeNode, encode_bulk_string
 from tests.support.protocols.client_flavours import connected_client
+from tests.support.protocols.partial_replies import filled
 
 both_clients = pytest.mark.parametrize("flavour", ["sync", "async"])
 TOO_MANY_GUESSES_REPLY = b"-OVERLOADED retry-after-ms=5000 too many wrong passwords from this address\r\n"
@@ -152,7 +155,8 @@ def test_a_cli_command_uses_the_node_that_accepts_its_password() -> None:
 
 def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password() -> None:
     with FakeCluster(3, password="secret") as cluster:
-        members = json.dumps({"members": [{"client_address": node.address} for node in cluster.nodes]})
+        addresses = [{"client_address": node.address} for node in cluster.nodes]
+        members = json.dumps(filled(MembersDocument, {"members": addresses}))
         for node in cluster.nodes:
             node.script = lambda arguments: encode_bulk_string(members) if arguments[0] == b"KV.MEMBERS" else None
         with ClusterLink(cluster.nodes[0].address, "secret") as link:
@@ -162,7 +166,7 @@ def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password(
             cluster.nodes[0].commands.clear()
             cluster.revive(0)
             for _ in range(5):
-                link.ask_any_member("KV.MEMBERS")
+                link.ask_any_member(ListMembers())
             assert count_logins_per_node(cluster)[0] == 1
             for index in (1, 2):
                 cluster.kill(index)
@@ -170,4 +174,4 @@ def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password(
                 cluster.revive(index)
             with pytest.raises(PasswordRefused):
                 for _ in range(2):
-                    link.ask_any_member("KV.MEMBERS")
+                    link.ask_any_member(ListMembers())

@@ -21,7 +21,7 @@ def relay_command(cluster, name, command):
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_a_member_answers_a_relayed_command(name):
-    assert json.loads(relay_command(SmallCluster(3), name, b"kv.compact START").splitlines()[1])["state"] == "done"
+    assert json.loads(relay_command(SmallCluster(3), name, b"kv.repair START b").splitlines()[1])["state"] == "done"
 
 
 @pytest.mark.parametrize("command", [b"GET k", b"KV.RELAY n1 KV.COMPACT START", b"KV.REPAIR START a b", b"KV.REPAIR x"])

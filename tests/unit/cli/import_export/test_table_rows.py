@@ -18,6 +18,8 @@ from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, write_line
 from quorate.cli.import_export.rows import Row
 from quorate.data.tables.table import DESCRIPTION_KEY, Attribute, Index, KeySchema, Stream, Table
+from quorate.interface.reports.buckets import ShownProperties
+from tests.support.protocols.partial_replies import typed
 
 KEY_SCHEMA = KeySchema((Attribute("id", "S"),), (Attribute("n", "N"),))
 BY_AGE = Index("by_age", KeySchema((Attribute("age", "N"),)), False, "ALL")
@@ -31,7 +33,8 @@ def target():
 
     def make(table=TABLE, conflicts="none"):
         siblings = [[msgspec.json.encode(table)]] if table else []
-        link = SimpleNamespace(document=lambda *_: {"conflicts": conflicts}, command=lambda *_: [b"", siblings])
+        properties = typed(ShownProperties, {"conflicts": conflicts})
+        link = SimpleNamespace(call=lambda _: properties, command=lambda *_: [b"", siblings])
         return table_rows.TableTarget(TABLE.bucket, SimpleNamespace(link=lambda: nullcontext(link)))
 
     return make

@@ -150,6 +150,7 @@ def lower_replica_count(cluster: SmallCluster, n: int) -> None:
     changes = {"n": f"{n}", "r": "1", "w": "1"}
     cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", changes, reply))
     cluster.world.run(3_000)
+    assert cluster.nodes[1].view.bucket(b"b").n == n
 
 
 def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
@@ -206,9 +207,10 @@ def test_the_only_copy_of_a_key_is_handed_over_before_it_is_dropped() -> None:
     cluster.cut(write_replicas[2], write_replicas[1])
     assert isinstance(cluster.put(write_replicas[2], b"k", b"v", w=1), PutResult)
     lose_hints(cluster, write_replicas[2])
-    lower_replica_count(cluster, 2)
     cluster.heal()
     cluster.world.run(3_000)
+    assert cluster.bodies(b"k").count(None) == 2
+    lower_replica_count(cluster, 2)
     run_scrub(cluster, write_replicas[2])
     held = cluster.bodies(b"k")
     assert held[write_replicas[2] - 1] is None
@@ -274,7 +276,8 @@ def test_a_former_replica_ignores_a_confirmation_from_an_older_ring(held: type[P
         cluster.cut(leaver, home)
     assert isinstance(cluster.put(leaver, b"k", b"v", w=1), PutResult)
     lose_hints(cluster, leaver)
-    lower_replica_count(cluster, 2)
+    cluster.heal()
+    cluster.world.run(3_000)
     transmit = cluster.transmit
     late: list[tuple[int, int, PeerMessage]] = []
     kinds = [held]
@@ -286,8 +289,7 @@ def test_a_former_replica_ignores_a_confirmation_from_an_older_ring(held: type[P
             transmit(sender, target, message)
 
     cluster.transmit = holding  # type: ignore[method-assign]
-    cluster.heal()
-    cluster.world.run(4_000)
+    lower_replica_count(cluster, 2)
     assert late, "it has offered what it keeps no more"
     version = cluster.nodes[leaver].view.version
     cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"r": "1", "w": "2"}, reply))
