@@ -74,6 +74,7 @@ class TcpNetwork:
             credentials=credentials(),
             tls=TLS,
             codec=CODEC,
+            is_stopping=lambda: False,
             members=[self.members[known] for known in knows or self.members],
             handler=self.handlers[number],
             clock=SystemClock(),

@@ -96,7 +96,7 @@ from tests.support.protocols.transport_peers import TLS
 async def main():
     transport = TcpTransport(
         identity=make_identity(2), credentials=credentials(), tls=TLS, handler=RecordingHandler(), clock=SystemClock(),
-        rng=SeededRng(2),
+        rng=SeededRng(2), is_stopping=lambda: False,
         codec=CODEC,
         members=[make_member(1, sys.argv[1]), make_member(2, sys.argv[2])],
         scheduler=LoopScheduler(asyncio.get_running_loop()), bind_address=sys.argv[2])

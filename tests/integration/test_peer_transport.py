@@ -70,7 +70,7 @@ def test_a_stopping_node_does_not_warn_of_peers_that_stop_first(run: Callable[[A
         async with running_peers(high) as log:
             async with running_peers(low):
                 await high.until_connected(1)
-                high.transport.quiet.is_stopping = lambda: True
+                high.is_stopping = True
                 log.lines.clear()
             await log.until("waiting for n1")
             assert not [line for line in log.lines if "lost the connection" in line]

@@ -40,7 +40,9 @@ class RecoveryModel:
         numbers = tuple(range(1, 1 + self.random.choice(CLUSTER_SIZES)))
         self.genesis = RingValue("c" * 32, 0, 1, numbers, b"")
         memory = self.random.choice((Memory.WHOLE, Memory.LOST))
-        self.chains = {number: RingChain(number, LedgerState(self.genesis, memory)) for number in numbers}
+        self.chains = {
+            number: RingChain(number, LedgerState(self.genesis, memory), rc.one_vote_each) for number in numbers
+        }
         """The votes of the running members."""
         self.recovery_rounds: dict[int, RecoveryRound] = {}
         self.former: dict[int, set[RingId]] = {number: set() for number in numbers}
@@ -73,7 +75,7 @@ class RecoveryModel:
         self.former[number] |= self.incarnation[number]
         self.incarnation[number] = set()
         self.recovery_rounds.pop(number, None)
-        self.chains[number] = RingChain(number, LedgerState(self.genesis, Memory.LOST))
+        self.chains[number] = RingChain(number, LedgerState(self.genesis, Memory.LOST), rc.one_vote_each)
 
     def die(self) -> None:
         """Kill a member for good."""

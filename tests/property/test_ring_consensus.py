@@ -64,7 +64,7 @@ def initial_state() -> ModelState:
     proposers: dict[int, Proposer] = {}
     messages = set()
     for number in (1, 2):
-        held = RingChain(number, states[number]).begin(PROPOSED_RINGS[number])
+        held = RingChain(number, states[number], rc.one_vote_each).begin(PROPOSED_RINGS[number])
         state = held.state_to_sync()
         assert state is not None
         states[number] = state
@@ -78,7 +78,7 @@ def state_after(world: ModelState, event: tuple[int, int, Any], lasting: bool) -
     saved."""
     sender, to, message = event
     if isinstance(message, rc.Prepare | rc.Accept):
-        chain = RingChain(to, world.states[to])
+        chain = RingChain(to, world.states[to], rc.one_vote_each)
         question = isinstance(message, rc.Prepare)
         held = chain.on_prepare(sender, message) if question else chain.on_accept(sender, message)  # type: ignore[arg-type]
         state = held.state_to_sync()

@@ -63,7 +63,7 @@ class ModelState:
         return tuple(dict.fromkeys([*self.messages, *messages]))
 
     def chain(self, number: int) -> RingChain:
-        chain = RingChain(number, self.states[number - 1])
+        chain = RingChain(number, self.states[number - 1], rc.one_vote_each)
         if number != WIPED_VOTER:
             chain._attempt = self.proposers[number - 1]
         return chain
@@ -82,7 +82,7 @@ def initial_state() -> ModelState:
     proposers = []
     messages: list[AddressedMessage] = []
     for number in (1, 2):
-        held = RingChain(number, world.states[number - 1]).begin(PROPOSED_RINGS[number])
+        held = RingChain(number, world.states[number - 1], rc.one_vote_each).begin(PROPOSED_RINGS[number])
         world = world.saved(number, held)
         proposers.append(held.saved())
         messages += [(number, to, message) for to, message in proposers[-1].start() if to == WIPED_VOTER]

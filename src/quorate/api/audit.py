@@ -41,7 +41,7 @@ result."""
 class Audit:
     """The audit log of one node. `count` increments the metric of an event."""
 
-    def __init__(self, scheduler: Scheduler, count: Callable[[str], None] = lambda event: None) -> None:
+    def __init__(self, scheduler: Scheduler, count: Callable[[str], None]) -> None:
         self.users: Container[str] = ()
         """The names of the cluster's users. `Logins` keeps them current."""
         self._scheduler = scheduler

@@ -63,7 +63,12 @@ class DiskWatch:
     """Checks the disk periodically. It calls `on_failed` if the store's directory is gone or unreadable."""
 
     def __init__(
-        self, ports: Ports, view: NodeView, read_only_mode: ReadOnlyMode, on_failed: Callable[[StorageError], None]
+        self,
+        ports: Ports,
+        view: NodeView,
+        read_only_mode: ReadOnlyMode,
+        measure_room: Callable[[], DiskRoom] | None,
+        on_failed: Callable[[StorageError], None],
     ) -> None:
         self._ports = ports
         self._view = view
@@ -72,9 +77,8 @@ class DiskWatch:
         ports.tasks.add("disk-space", self.check, RESERVE_CHECK_INTERVAL_MS)
         self.writable_fraction: float | None = None
         self.writable_bytes: int | None = None
-        self.measure_room: Callable[[], DiskRoom] | None = None
-        """Returns the free space, and the space that the engine needs for flushes and compactions. This hook is None if
-        the engine needs no such space. Set it before the node starts."""
+        self._measure_room = measure_room
+        """None if the engine needs no space for flushes and compactions."""
 
     def check(self) -> float:
         """Enter or leave read-only mode according to the free space. Raises `StorageError`."""
@@ -84,15 +88,15 @@ class DiskWatch:
         except StorageError as error:
             self._on_failed(error)
             raise
-        if self.measure_room is not None:
+        if self._measure_room is not None:
             with contextlib.suppress(StorageError):  # If the disk has failed, the next check reports it.
-                room = self.measure_room()
+                room = self._measure_room()
                 shared = replace(room, needed_bytes=room.needed_bytes * self._workers_on_disk())
                 self.writable_fraction = enforce_disk_reserve(self._read_only_mode, shared, minimum)
                 self.writable_bytes = int(self.writable_fraction * room.disk_bytes)
                 if self.writable_bytes > AMPLE_FREE_BYTES:
                     return CHECK_INTERVAL_MS
-        return CHECK_INTERVAL_MS if self.measure_room is None else RESERVE_CHECK_INTERVAL_MS
+        return CHECK_INTERVAL_MS if self._measure_room is None else RESERVE_CHECK_INTERVAL_MS
 
     def _workers_on_disk(self) -> int:
         """Return the number of workers that share this host's disk, all of which may compact at the same time."""

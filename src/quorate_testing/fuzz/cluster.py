@@ -23,6 +23,7 @@ from quorate_testing.fuzz.findings import Findings
 from quorate_testing.sim.base.founding import new_metadata
 from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_member, make_members
 from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.probes import NO_PROBES
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.machine.clocks import MachineClock
@@ -83,7 +84,12 @@ class FuzzCluster:
             options = NodeOptions(anti_entropy_interval_ms=2_000, sweep_interval_ms=60_000, scrub_interval_ms=60_000)
             ports = Ports(number, engine, transport, machine.clock, process, rng, options)
             node = machine.node = Node(
-                ports, founding=self.founding, own=machine.own, newborn=False, new_cluster=machine.start_count == 1
+                ports,
+                probes=NO_PROBES,
+                founding=self.founding,
+                own=machine.own,
+                newborn=False,
+                new_cluster=machine.start_count == 1,
             )
             ActivityReports(node.router, CommandLog(), lambda _: NodeHistory([], [], None))
             CommandRelay(node.router, lambda _, reply: reply(b""))

@@ -34,6 +34,7 @@ from quorate.values.registers.read_leases import GRANT_MS
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from quorate_testing.sim.base.founding import new_metadata, settings_of, with_defaults
+from quorate_testing.sim.base.probes import NO_PROBES
 from tests.support.clusters.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()
@@ -263,12 +264,13 @@ class SmallCluster:
             options = msgspec.structs.replace(options, anti_entropy_interval_ms=0)
         node = Node(
             node_ports.Ports(number, engine, wire, ports, ports, ports, options),
+            probes=NO_PROBES,
             founding=self.founding_of.get(number, self.founding),
             own=self.own[number],
             newborn=newborn,
             new_cluster=number not in self.nodes,
-            on_departed=lambda: self._on_departed(number),
         )
+        node.ring_service.departure.on_departed.append(lambda: self._on_departed(number))
         self.nodes[number] = node
         node.start(lambda: None)
         self._after_boot(self, number)

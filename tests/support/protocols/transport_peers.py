@@ -38,6 +38,7 @@ class Peer:
         """Set whenever the handler records an event."""
         self.handler.wake = self.changed.set
         self.member = members[number - 1]
+        self.is_stopping = False
         self.transport = TcpTransport(
             identity=changes.get("identity", make_identity(number)),
             credentials=changes.get("credentials", credentials()),
@@ -48,6 +49,7 @@ class Peer:
             clock=SystemClock(),
             rng=SeededRng(number),
             scheduler=changes.get("scheduler") or LoopScheduler(asyncio.get_running_loop()),
+            is_stopping=lambda: self.is_stopping,
             bind_address=self.member.peer_address,
             advertised_address=changes.get("advertised", ""),
             meeting_addresses=changes.get("meeting", ()),

@@ -63,14 +63,6 @@ PEERS_START_WITHIN_MS = 60_000
 """Nodes that start together are not ready together, so a peer that does not answer this early causes no warning."""
 
 
-class QuietPeriods:
-    """The start and the stop of this node. Its peers often start or stop with it, so their absence is expected."""
-
-    def __init__(self, started_ms: float) -> None:
-        self.started_ms = started_ms
-        self.is_stopping: Callable[[], bool] = lambda: False
-
-
 class TcpTransport:
     """Keeps this node connected to the other members over TCP and TLS.
 
@@ -89,6 +81,7 @@ class TcpTransport:
         clock: Clock,
         rng: Rng,
         scheduler: Scheduler,
+        is_stopping: Callable[[], bool],
         bind_address: str,
         advertised_address: str = "",
         meeting_addresses: Sequence[str] = (),
@@ -120,7 +113,9 @@ class TcpTransport:
         self._open: dict[PeerConnection, None] = {}
         """All connections whose sockets are open."""
         self._refusal_log = OnceLog()
-        self.quiet = QuietPeriods(clock.monotonic_ms())
+        # Peers often start or stop with this node, so their absence is expected at these times.
+        self._started_ms = clock.monotonic_ms()
+        self._is_stopping = is_stopping
         self._listener = TlsListener(tls, self._make_incoming_connection)
         self._tick_timer: Cancellable | None = None
         self._all_released: asyncio.Event | None = None
@@ -319,7 +314,7 @@ class TcpTransport:
         was_ready = self.connections.get(number) is connection
         if was_ready:
             del self.connections[number]
-        if self._running and not self.quiet.is_stopping():
+        if self._running and not self._is_stopping():
             self._log_connection_end(connection, cause, was_ready)
         if was_ready:
             # Keep `_counters_by_member`: the next handshake compares this node's frame counts with the peer's.
@@ -483,7 +478,7 @@ class TcpTransport:
             raise
 
     def _on_dial_failure(self, member: Member, cause: Exception) -> None:
-        is_early = self._clock.monotonic_ms() - self.quiet.started_ms < PEERS_START_WITHIN_MS
+        is_early = self._clock.monotonic_ms() - self._started_ms < PEERS_START_WITHIN_MS
         if is_early and isinstance(cause, ConnectionRefusedError | TimeoutError):
             if self._refusal_log.is_first(_log_subject(member.number), "waiting"):
                 log.info("waiting for %s at %s", member.name, member.peer_address)

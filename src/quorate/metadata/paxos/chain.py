@@ -35,7 +35,6 @@ from quorate.metadata.paxos.protocol import (
     Reply,
     RingId,
     RingValue,
-    one_vote_each,
     why_not_successor,
     why_ring_is_invalid,
 )
@@ -55,7 +54,7 @@ class LearnOutcome(IntEnum):
 class RingChain:
     """One member's newest ring, its votes on the next one, and its attempts to propose that one."""
 
-    def __init__(self, number: int, saved: LedgerState, weigh: Callable[[RingValue], Votes] = one_vote_each) -> None:
+    def __init__(self, number: int, saved: LedgerState, weigh: Callable[[RingValue], Votes]) -> None:
         """`saved` is the Paxos state as it is on disk. If it is new, the caller must store it first.
 
         `weigh` returns the votes on a ring's successor. It must depend on that ring alone.

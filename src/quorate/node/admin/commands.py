@@ -19,10 +19,10 @@ from quorate.interface.reports.buckets import EpochIds, ShownProperties
 from quorate.interface.store import RestoredRecord
 from quorate.metadata.bucket_epochs import Author
 from quorate.node.admin.history.service import History
+from quorate.node.admin.probes import Probes
 from quorate.node.admin.replacement.service import AutoReplacement
 from quorate.node.admin.reports.inspection import Inspection
 from quorate.node.admin.reports.key_inspection import locate_key
-from quorate.node.admin.reports.overload import overload_report
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
@@ -41,10 +41,12 @@ class AdminCommands:
     def __init__(
         self,
         node: NodeContext,
+        probes: Probes,
         ring_service: RingService,
         upkeep: Upkeep,
         groups: Groups,
         disk: DiskHealth,
+        writable_bytes: Callable[[], int | None],
         on_disk_failed: Callable[[StorageError], None],
     ) -> None:
         self._node = node
@@ -55,15 +57,17 @@ class AdminCommands:
         self.readiness = Readiness(node, ring_service.gossip.facts_of, groups, disk)
         self.inspection = Inspection(
             node,
+            probes,
             disk,
-            upkeep.anti_entropy.report,
-            upkeep.scrub.report,
-            ring_service.plan_bootstrap.report,
-            ring_service.out_of_touch_advice,
-            self.readiness.lacking,
-            lambda: overload_report(node.load),
+            writable_bytes=writable_bytes,
+            anti_entropy=upkeep.anti_entropy.report,
+            sweep=upkeep.scrub.report,
+            transfer=ring_service.plan_bootstrap.report,
+            out_of_touch=ring_service.out_of_touch_advice,
+            lacking=self.readiness.lacking,
+            groups=groups.report,
+            history=lambda: self.history.report(),  # noqa: PLW0108 - built below
         )
-        self.inspection.groups = groups.report
         self.undo = ring_service.undo
         self.epochs = ring_service.bucket_epochs
         self.plans = ring_service.reconfiguration
@@ -72,11 +76,15 @@ class AdminCommands:
         self.secrets = ring_service.secrets
         self.users = ring_service.users
         self.auto_replace = AutoReplacement(
-            node, ring_service.decisions, ring_service.candidates, ring_service.reconfiguration, self.inspection.status
+            node,
+            probes,
+            ring_service.decisions,
+            ring_service.candidates,
+            ring_service.reconfiguration,
+            self.inspection.status,
         )
         self.inspection.replacement = self.auto_replace
         self.history = History(node, ring_service.decisions, on_disk_failed)
-        self.inspection.history = self.history.report
         ring_service.on_ring += [self.auto_replace.on_ring, self.history.on_ring]
         self._handlers: dict[type, Callable[[Any, Reply[Any]], None]] = {}
         self._serve_own_calls()

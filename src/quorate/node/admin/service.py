@@ -21,6 +21,7 @@ from quorate.node.admin.plans.driver import PlanDriver
 from quorate.node.admin.plans.progress import ProgressReports
 from quorate.node.admin.plans.reachable_members import probe_members
 from quorate.node.admin.plans.reconfiguration import Reconfiguration
+from quorate.node.admin.probes import Probes
 from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.admin.secret_rotation import SecretRotation
 from quorate.node.admin.user_changes import UserChanges
@@ -34,6 +35,7 @@ from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.node.queries.listing.scanner import Scanner
 from quorate.node.upkeep.buckets.conversion import Conversion
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
+from quorate.replica.disk_space import DiskWatch
 
 LINGER_MAX_MS: Final = 1_800_000.0
 """How long a member that has left in an orderly way may stay connected to hand over its hints. No limit applies to a
@@ -49,7 +51,11 @@ class RingService(Component):
         scanner: Scanner,
         own: Member,
         software: str,
-        on_departed: Callable[[], None],
+        disk: DiskWatch,
+        probes: Probes,
+        *,
+        undrained: Callable[[], list[tuple[int, ...]]],
+        has_strays: Callable[[], bool],
         on_member_connected: Callable[[int], None],
     ) -> None:
         """`on_member_connected(number)` is called when a peer that is already connected becomes a member."""
@@ -73,9 +79,10 @@ class RingService(Component):
         self.gossip = gossip
         self.plan_bootstrap = PlanBootstrap(node, self._on_bootstrapped)
         self.conversion = Conversion(node, self.plan_bootstrap, decisions)
-        self.plan_driver = driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
-        driver.may_conversion_wait = self.conversion.may_wait_for
-        self.candidates = Candidates(node)
+        self.plan_driver = driver = PlanDriver(
+            node, decisions, gossip, self.plan_bootstrap, undrained, self.conversion.may_wait_for
+        )
+        self.candidates = Candidates(node, probes.own_settings)
         self._trace_survey = TraceSurvey(node, gossip.facts_of)
         self._emptied_check = EmptiedCheck(node)
         self.progress = ProgressReports(node, self.candidates, gossip, self.plan_bootstrap, driver)
@@ -85,10 +92,10 @@ class RingService(Component):
         self.users = UserChanges(node, decisions)
         self.census = BucketCensus(node)
         self.bucket_epochs = BucketEpochChanges(node, decisions, self._trace_survey, self.census)
-        self.undo = UndoService(node, decisions, self.bucket_epochs, self.census)
+        self.undo = UndoService(node, decisions, self.bucket_epochs, self.census, disk)
         self.levels = LevelChanges(node, decisions)
         node.rings.on_fork.append(RingForks(node, decisions, self.buckets).queue_merge)
-        self.departure = Departure(node, on_departed)
+        self.departure = Departure(node, has_strays)
         node.rings.on_adopted.append(self._on_ring)
         node.rings.on_connection.append(self._emptied_check.on_connected)
         register_paxos(node.peers.dispatch, node.rings, decisions, self._voter_recovery)

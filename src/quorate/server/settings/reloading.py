@@ -64,8 +64,8 @@ class ConfigurationReloader:
         """Callbacks that receive the new configuration after each change."""
         self.reread_callbacks: list[Callable[[], None]] = []
         """Callbacks for each SIGHUP, which reread files that the configuration names, such as certificates."""
-        self.member: Callable[[], Member | None] = lambda: None
-        """Returns this node's entry in the ring, or None if it is not a member."""
+        self.on_reloaded: list[Callable[[], None]] = []
+        """Called after each SIGHUP that found a valid file."""
 
     @property
     def current(self) -> NodeConfiguration:
@@ -92,7 +92,8 @@ class ConfigurationReloader:
         text = "changed " + ", ".join(f"{name} to {getattr(wanted, name)}" for name in applied) if applied else ""
         restart = f"restart the node to change {', '.join(waiting)}" if waiting else ""
         log.info("read the configuration again: %s", "; ".join(filter(None, [text, restart])) or "nothing has changed")
-        self.check_labels()
+        for tell in self.on_reloaded:
+            tell()
 
     def settings(self) -> dict[str, str]:
         """Return the current values of the settings that `set` can change."""
@@ -129,11 +130,9 @@ class ConfigurationReloader:
         for apply in self.apply:
             apply(self._current_settings)
 
-    def check_labels(self) -> None:
+    def check_labels(self, member: Member) -> None:
         """Log the command to run if this node's host, zone, weight or region differs from its configuration."""
-        member, region = self.member(), self._file_settings.region
-        if member is None:
-            return
+        region = self._file_settings.region
         if region and member.region and region != member.region:
             has = f"the configuration has region {region}, and the cluster has '{member.region}'"
             log.warning("%s: %s", has, FIXED_REGION_MESSAGE)

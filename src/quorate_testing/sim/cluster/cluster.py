@@ -30,6 +30,7 @@ from quorate.values.pages.page_set import PageSet
 from quorate_testing.sim.base.founding import new_metadata, settings_of, with_defaults
 from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_members
 from quorate_testing.sim.base.loop import Process, VirtualLoop
+from quorate_testing.sim.base.probes import NO_PROBES
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.machine.clocks import MachineClock
@@ -292,11 +293,14 @@ class Cluster:
                     rng=self.streams.stream("node", number, machine.incarnations),
                     options=self.options,
                 ),
+                probes=NO_PROBES,
                 founding=machine.founding,
                 own=machine.own,
                 newborn=machine.newborn,
                 new_cluster=not machine.served,
-                on_departed=lambda: process.call_soon(lambda: self._on_departure(machine)),
+            )
+            node.ring_service.departure.on_departed.append(
+                lambda: process.call_soon(lambda: self._on_departure(machine))
             )
             machine.newborn = False
             machine.node = node

@@ -292,7 +292,7 @@ def test_a_restarted_proposer_does_not_reuse_a_ballot() -> None:
     state = held.state_to_sync()
     assert state is not None
     ballot = held.saved().ballot
-    assert save_and_get_reply(RingChain(1, state).begin(ring(2, body=b"after"))).ballot > ballot
+    assert save_and_get_reply(RingChain(1, state, rc.one_vote_each).begin(ring(2, body=b"after"))).ballot > ballot
     assert save_and_get_reply(node.begin(ring(2, body=b"beside"))).ballot > ballot
 
 

@@ -18,7 +18,7 @@ def ring(version: int, voters: tuple[int, ...] = (1, 2, 3), body: bytes = b"", f
 
 
 def make_voter(number: int, at: RingValue, memory: Memory = Memory.WHOLE) -> RingChain:
-    return RingChain(number, LedgerState(at, memory))
+    return RingChain(number, LedgerState(at, memory), rc.one_vote_each)
 
 
 def save_and_get_reply(held: HeldReply[Any]) -> Any:

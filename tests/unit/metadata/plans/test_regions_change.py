@@ -118,8 +118,7 @@ def test_a_node_reports_that_its_configured_region_differs_from_the_ring(
     configured: str, known: str, advice: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     reloading = ConfigurationReloader(NodeConfiguration(region=configured), None)
-    reloading.member = lambda: msgspec.structs.replace(member(1), region=known, weight=1)
-    reloading.check_labels()
+    reloading.check_labels(msgspec.structs.replace(member(1), region=known, weight=1))
     assert advice in caplog.text and bool(advice) == bool(caplog.records)
 
 

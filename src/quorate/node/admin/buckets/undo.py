@@ -31,6 +31,7 @@ from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.common.component import Component, Reply
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
+from quorate.replica.disk_space import DiskWatch
 
 log = logging.getLogger(__name__)
 
@@ -43,14 +44,18 @@ class UndoService(Component):
     """Implements `interface.undo.UndoAdmin`. Its task is idle while nothing is kept."""
 
     def __init__(
-        self, node: NodeContext, decisions: RingDecisions, changes: BucketEpochChanges, census: BucketCensus
+        self,
+        node: NodeContext,
+        decisions: RingDecisions,
+        changes: BucketEpochChanges,
+        census: BucketCensus,
+        disk: DiskWatch,
     ) -> None:
         super().__init__(node)
         self._decisions = decisions
         self._changes = changes
         self._census = census
-        self.writable_fraction: Callable[[], float | None] = lambda: None
-        """Returns `DiskWatch.writable_fraction`."""
+        self._disk = disk
         self._first_expiry_ms = inf
         self._ring_version = 0
         """The ring from which `_first_expiry_ms` was computed."""
@@ -136,7 +141,7 @@ class UndoService(Component):
         return CHECK_INTERVAL_MS
 
     def _is_short_of_space(self) -> bool:
-        writable = self.writable_fraction()
+        writable = self._disk.writable_fraction
         return self._read_only_mode.lacks_space or (writable is not None and writable < WRITABLE_FRACTION_MIN)
 
     async def _prune_before(self, until_ms: float) -> bool:

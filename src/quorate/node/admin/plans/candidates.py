@@ -48,12 +48,11 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 class Candidates(Component):
     """The nodes that have recently asked to join the cluster."""
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, own_settings: Callable[[], ClientSettings]) -> None:
         super().__init__(node)
         self._announcements: dict[str, tuple[Candidacy, float]] = {}
         self.on_announcement: list[Callable[[bool], None]] = []
-        self.own_settings: Callable[[], ClientSettings] = dict
-        """Returns this node's settings that clients depend on. Set by the server."""
+        self._own_settings = own_settings
 
     def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
         """Record a candidate's announcement. Answer with the current ring, and with the reason if it is refused."""
@@ -126,7 +125,7 @@ class Candidates(Component):
     def setting_warnings(self, members: Sequence[Member]) -> list[str]:
         """Warn of each candidate among a plan's `members` whose settings would fail some clients."""
         waiting = {one.id: one for one, _ in self.current_candidates()}
-        own, own_name = self.own_settings(), self._peers.names([self._ports.number])[0]
+        own, own_name = self._own_settings(), self._peers.names([self._ports.number])[0]
         return [
             f"{name} differs from {own_name} in {', '.join(settings)}, so clients may fail there. Restart it with the "
             "members' settings first"

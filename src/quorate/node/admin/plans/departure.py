@@ -36,11 +36,10 @@ LINGER_MIN_MS: Final = 2.0 * RING_POLL_INTERVAL_MS
 class Departure(Component):
     """Watches for this node's removal from the ring, and calls `on_departed` when it has nothing left to do."""
 
-    def __init__(self, node: NodeContext, on_departed: Callable[[], None]) -> None:
+    def __init__(self, node: NodeContext, has_strays: Callable[[], bool]) -> None:
         super().__init__(node)
-        self.left: Callable[[], int] = lambda: 0
-        """Returns the number of partitions of which this node still holds records. `Node` sets it."""
-        self._on_departed = on_departed
+        self._has_strays = has_strays
+        self.on_departed: list[Callable[[], None]] = []
         self._is_leaving = False
         self._took_part_in_plan = False
         """True if this node took part in the plan that removes it, so that its records have been copied."""
@@ -81,10 +80,13 @@ class Departure(Component):
         count = self._ports.counters.get("strays_handed_over", 0)
         if count != self._records_handed_over or hints.backlog_by_replica:
             self._records_handed_over, self._progressed_ms = count, now_ms
-        given = not self.left() or (self._took_part_in_plan and now_ms - self._progressed_ms >= HANDOVER_STALL_MS)
+        given = not self._has_strays() or (
+            self._took_part_in_plan and now_ms - self._progressed_ms >= HANDOVER_STALL_MS
+        )
         is_busy = hints.backlog_by_replica or hints.keys_resent_from_memory or self._load.in_flight
         if not given or is_busy or now_ms - self._began_ms < LINGER_MIN_MS:
             return CHECK_INTERVAL_MS
         self.ended = True
-        self._on_departed()
+        for tell in self.on_departed:
+            tell()
         return None

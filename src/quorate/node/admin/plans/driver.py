@@ -74,16 +74,22 @@ class PlanDriver(Component):
     """Collects the members' progress on the current plan, and proposes its next stage when they are ready."""
 
     def __init__(
-        self, node: NodeContext, decisions: RingDecisions, gossip: GossipRounds, plan_bootstrap: PlanBootstrap
+        self,
+        node: NodeContext,
+        decisions: RingDecisions,
+        gossip: GossipRounds,
+        plan_bootstrap: PlanBootstrap,
+        undrained: Callable[[], list[tuple[int, ...]]],
+        may_conversion_wait: Callable[[list[int]], bool],
     ) -> None:
         super().__init__(node)
         self._decisions = decisions
         self._gossip = gossip
         self._plan_bootstrap = plan_bootstrap
         self._emptied_note = node.storage.emptied
-        self.undrained: Callable[[], list[tuple[int, ...]]] = list
+        self._undrained = undrained
         """Returns the replica groups that have not yet handed over the keys that the plan moves to other groups."""
-        self.may_conversion_wait: Callable[[list[int]], bool] = lambda away: False
+        self._may_conversion_wait = may_conversion_wait
         self._vetoing_members: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked for their progress."""
         self._may_advance_since_ms: float | None = None
@@ -195,7 +201,7 @@ class PlanDriver(Component):
                 return StageBlocker("bootstrap", converting, len(converting), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return unreachable_readers(joint, down, quorums)
-        if not joint.reads_before and (groups := self.undrained()):
+        if not joint.reads_before and (groups := self._undrained()):
             voters = tuple(sorted({voter for group in groups for voter in group} - set(self._view.ring.stopped)))
             return waiting or StageBlocker("handover", voters, len(voters), 0)
         return waiting
@@ -238,7 +244,7 @@ class PlanDriver(Component):
 
     def _is_away_too_long(self, away: list[int], until_ms: float) -> bool:
         away_ms = until_ms - min(self._usable_ms[member] for member in away)
-        return away_ms >= (LONG_CONVERSION_WAIT_MS if self.may_conversion_wait(away) else CONVERSION_WAIT_MS)
+        return away_ms >= (LONG_CONVERSION_WAIT_MS if self._may_conversion_wait(away) else CONVERSION_WAIT_MS)
 
     def _log_obstacles(self) -> None:
         """Log the unreachable members that block the plan, once that list has been unchanged for a while."""

@@ -7,7 +7,7 @@ the reports, and proposes. If two members do, Paxos admits one plan. A healthy c
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -31,6 +31,7 @@ from quorate.metadata.plans.succession import abort_plan
 from quorate.net.waits import Wait
 from quorate.node.admin.plans.candidates import CANDIDATE_EXPIRY_MS, Candidates
 from quorate.node.admin.plans.reconfiguration import Reconfiguration
+from quorate.node.admin.probes import Probes
 from quorate.node.admin.replacement import document
 from quorate.node.admin.replacement.absence import TICK_MS, Absences
 from quorate.node.admin.replacement.decision import Blocked, Scheduled, SpareFailed, decide
@@ -54,6 +55,7 @@ class AutoReplacement(Component):
     def __init__(
         self,
         node: NodeContext,
+        probes: Probes,
         decisions: RingDecisions,
         candidates: Candidates,
         reconfiguration: Reconfiguration,
@@ -66,8 +68,8 @@ class AutoReplacement(Component):
         self._status = status
         self.audit: list[Callable[[str, str], None]] = []
         """Writes a line of the audit log. Set by the server."""
-        self.find_living: Callable[[Sequence[int]], Awaitable[list[int]]] | None = None
-        """Selects the disconnected members that show signs of life below the transport. Set by the server."""
+        self._find_living = probes.find_living
+        self._own_settings = probes.own_settings
         self._living: list[int] = []
         self._absences = Absences()
         self._started_ms = node.ports.clock.monotonic_ms()
@@ -80,7 +82,7 @@ class AutoReplacement(Component):
         self.on_ring()
 
     def on_ring(self) -> None:
-        if self._absences.silent_ms and self.find_living:
+        if self._absences.silent_ms and self._find_living:
             self._life_task.hurry()  # The delay may have become shorter.
         if self._view.metadata.used_auto_replace is not msgspec.UNSET:
             self._clock_task.hurry()  # A plan must restart the count, even if it is aborted before the next tick.
@@ -143,7 +145,7 @@ class AutoReplacement(Component):
 
     def _waiting(self) -> list[WaitingHost]:
         candidates = [one for one, _ in self._candidates.current_candidates()]
-        return waiting_hosts(candidates, self._view.ring.members, self._candidates.own_settings())
+        return waiting_hosts(candidates, self._view.ring.members, self._own_settings())
 
     def _spares(self, waiting: Sequence[WaitingHost]) -> list[SpareStatus]:
         heard = {host.name: _status_of(host) for host in waiting}
@@ -166,13 +168,13 @@ class AutoReplacement(Component):
         joining = self._view.ring.transition.joining if self._view.ring.transition else ()
         self._living = [number for number in self._living if number in silent and number not in joining]
         self._absences.tick(now_ms, self._view.ring, silent | dict.fromkeys(self._living, now_ms))
-        if self._absences.silent_ms and self.find_living:
+        if self._absences.silent_ms and self._find_living:
             self._life_task.wake()
         return TICK_MS
 
     async def _check_life(self) -> float | None:
         silent = list(self._absences.silent_ms)
-        self._living = await self.find_living(silent) if silent and self.find_living else []
+        self._living = await self._find_living(silent) if silent and self._find_living else []
         interval_ms = 1000 * self._view.metadata.auto_replace.delay_s / LIFE_CHECKS_PER_DELAY
         return min(max(TICK_MS, interval_ms), LIFE_CHECK_INTERVAL_MAX_MS) if silent else None
 

@@ -35,7 +35,6 @@ from quorate.interface.reports.node_report import (
     HomeHints,
     KeptHints,
     NodeReport,
-    OverloadReport,
     PeerHealth,
     PeerLink,
     RecentLatency,
@@ -47,8 +46,10 @@ from quorate.interface.reports.reply import read_reply
 from quorate.metadata.placement.regions import owners_by_region, tokens_by_member
 from quorate.metadata.plans.risks import Risk, find_risks
 from quorate.net.waits import run
+from quorate.node.admin.probes import Probes
 from quorate.node.admin.reports.links import combine_links, link_reports, unstable_pairs
 from quorate.node.admin.reports.messages import StatusReply, StatusRequest
+from quorate.node.admin.reports.overload import overload_report
 from quorate.node.admin.reports.region_lag import describe_regions, region_lags
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -86,33 +87,32 @@ class Inspection(Component):
     def __init__(
         self,
         node: NodeContext,
+        probes: Probes,
         disk: DiskHealth,
+        *,
+        writable_bytes: Callable[[], int | None],
         anti_entropy: Callable[[], dict[str, Any]],
         sweep: Callable[[], dict[str, Any]],
         transfer: Callable[[], TransferReport],
         out_of_touch: Callable[[], str],
         lacking: Callable[[], str],
-        overload: Callable[[], OverloadReport],
+        groups: Callable[[], dict[str, Any]],
+        history: Callable[[], HistoryReport | None],
     ) -> None:
         super().__init__(node)
+        self._probes = probes
         self._disk = disk
+        self._writable_bytes = writable_bytes
         self._anti_entropy_report = anti_entropy
         self._sweep_report = sweep
         self._plan_bootstrap_report = transfer
         self._out_of_touch_advice = out_of_touch
         self._not_ready_reason = lacking
-        self._overload_report = overload
+        self._groups_report = groups
+        self._history_report = history
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
-        self.history: Callable[[], HistoryReport | None] = lambda: None
-        self.certificate_fault: Callable[[], str] = str
-        """Returns why clients refuse this node's certificate, or "". Set by the server."""
-        self.groups: Callable[[], dict[str, Any]] = dict
-        """Returns the part of the report that describes the replica groups that this node leads."""
-        self.writable_bytes: Callable[[], int | None] = lambda: None
-        self.measure_links: Callable[[Callable[[dict[int, PeerLink]], None]], None] | None = None
-        """Measures the link to each member. Set by the server."""
         self.is_local = False
         """True under `quorate up`. Set by the server."""
         self._started_ms = node.ports.clock.monotonic_ms()
@@ -122,9 +122,9 @@ class Inspection(Component):
         serve_questions(node.peers, StatusRequest, self._answer_status_request)
 
     async def _report_with_links(self) -> NodeReport:
-        if self.measure_links is None:
+        if self._probes.measure_links is None:
             return self.report()
-        links = await Wait[dict[int, PeerLink]](self.measure_links)
+        links = await Wait[dict[int, PeerLink]](self._probes.measure_links)
         named = {self._view.names[number]: link for number, link in links.items() if number in self._view.names}
         return replace(self.report(), network=named)
 
@@ -140,7 +140,7 @@ class Inspection(Component):
         connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
         sizes = self._node.sizes.report()
         latencies = {kind: recent.describe(now_ms) for kind, recent in self._load.measures.recent.items()}
-        groups = convert(self.groups(), GroupsReport)
+        groups = convert(self._groups_report(), GroupsReport)
         full = [one.message for one in self._node.quotas.full.values() if one.code is Code.BUCKET_FULL]
         return NodeReport(
             name=self._peers.names([self._ports.number])[0],
@@ -168,7 +168,7 @@ class Inspection(Component):
             awaits_hints_from=self._peers.names(list(self._bootstrap.peers_with_hints)),
             trees=convert(self._storage.trees.report(), TreesReport),
             store_damage=self._storage.records.damage.notice,
-            certificate_fault=self.certificate_fault() or UNSET,
+            certificate_fault=self._probes.certificate_fault() or UNSET,
             partial_transactions=self._storage.emptied.notice,
             emptied_by_ring_version=self._storage.emptied.version or UNSET,
             anti_entropy=convert(self._anti_entropy_report(), AntiEntropyReport),
@@ -180,7 +180,7 @@ class Inspection(Component):
             dead_bytes=sizes.get("dead_bytes", UNSET),
             spreading_advice=self._node.sizes.spreading_advice() or UNSET,
             requests_in_flight_max=self._load.queue.window if self._load.queue.is_full() else self._load.limit(),
-            overload=self._overload_report(),
+            overload=overload_report(self._load),
             clients_held_bytes=self._load.memory.held_bytes + self._load.memory.reading_bytes,
             clients_held_bytes_max=self._load.memory.bytes_max,
             background_rate_per_s=round(self._load.background.rate_per_s),
@@ -193,9 +193,9 @@ class Inspection(Component):
             links=link_reports(self._node) or UNSET,
             lost_connections=self._node.cross_region.links.lost_connections() or UNSET,
             last_backup_s=self.last_backup_s or UNSET,
-            history=self.history() or UNSET,
+            history=self._history_report() or UNSET,
             led_buckets=self._led_buckets(groups) or UNSET,
-            writable_bytes=self.writable_bytes(),
+            writable_bytes=self._writable_bytes(),
             auto_replace=self.replacement.report(),
             full_limits=full[:NAMED_BUCKETS_MAX] or UNSET,
         )

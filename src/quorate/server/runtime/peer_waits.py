@@ -1,12 +1,11 @@
-"""A node that reports its peer connections to its process, and functions that wait for the peers at startup."""
+"""Waits for the peers at startup, before the node serves clients."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
-from quorate._process import collect_young_objects
 from quorate.adapters.transport.dialer import Dialer
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, RECONNECT_DELAY_MAX_MS
@@ -16,33 +15,6 @@ from quorate.node.node import Node
 PEER_WAIT_S: Final = (RECONNECT_DELAY_MAX_MS + 500) / 1000
 """How long a starting node waits for its peers: one reconnect delay, and time for the handshake."""
 _POLL_S: Final = 0.01
-
-
-class WatchedNode(Node):
-    """A node that notifies its process when a peer connects or disconnects, or refuses it permanently."""
-
-    on_peers_changed: Callable[[], None] = staticmethod(lambda: None)
-    on_refused: Callable[[str], None] = staticmethod(lambda reason: None)
-
-    def start(self, ready: Callable[[], None]) -> None:
-        self.storage.pages.cache.on_rows_cached.append(collect_young_objects)
-        super().start(ready)
-
-    def on_introduced(self, member: int) -> None:
-        super().on_introduced(member)
-        self.on_peers_changed()
-
-    def on_disconnected(self, member: int) -> None:
-        super().on_disconnected(member)
-        self.on_peers_changed()
-
-    def on_removed(self, reason: str) -> None:
-        super().on_removed(reason)
-        self.on_refused(reason)
-
-    def on_displaced(self, reason: str) -> None:
-        super().on_displaced(reason)
-        self.on_refused(reason)
 
 
 def awaited_peers(node: Store) -> list[int]:
