@@ -99,7 +99,7 @@ def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
         key = call.key(arguments[1])
         conditions = _parse_expire_conditions(arguments[3:]) if len(arguments) > 3 else 0
         expiry_ms = _parse_expiry(call, arguments, unit_ms, absolute)
-        if conditions and call.coordinates_edits(key) and call.store.level() >= LEVEL_0_17:
+        if conditions and call.coordinates_edits(key) and call.server.store.level() >= LEVEL_0_17:
             return run_on_one_key(call, key, lambda inside: run(inside, arguments), Access.UPDATE)
         return then(expiry.expire_at(call, key, expiry_ms, conditions), replies.integer)
 
