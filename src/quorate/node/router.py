@@ -30,7 +30,6 @@ from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.interface.store import ExpiryRequest
 from quorate.metadata.current_ring import CurrentRing
 from quorate.metadata.view import NodeView
@@ -67,9 +66,8 @@ class Router(NodeContext):
         load: Load,
         rings: CurrentRing,
         storage: NodeStorage,
-        bootstrap: Bootstrap,
     ) -> None:
-        super().__init__(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
+        super().__init__(ports, read_only_mode, view, peers, load, rings, storage)
         self.queues = KeyQueues(self.parts, self._serve_queued)
         self.leases = Leases(self)
         self.multi_puts = MultiPutService(self)

@@ -16,7 +16,6 @@ from quorate.dynamo.quorum.quorum_put import QuorumPut
 from quorate.dynamo.quorum.routing import Routing
 from quorate.dynamo.requests import GetRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.versions.record import Context, Record
 from quorate.interface.local_reads import LocalReader
 from quorate.interface.store import ExpiryRequest
@@ -56,7 +55,6 @@ class NodeContext:
         load: Load,
         rings: CurrentRing,
         storage: NodeStorage,
-        bootstrap: Bootstrap,
     ) -> None:
         self.ports = ports
         self.read_only_mode = read_only_mode
@@ -65,7 +63,7 @@ class NodeContext:
         self.load = load
         self.rings = rings
         self.storage = storage
-        self.bootstrap = bootstrap
+        self.bootstrap = bootstrap = storage.bootstrap
         self.parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         """The constructor's arguments as one object, which is how the classes in `dynamo/` take them."""
         self.abstention = Abstention(ports, peers, rings, bootstrap, storage.tails, storage.withheld, storage.emptied)
