@@ -35,7 +35,7 @@ _NOTES: Final = (
     ("`EXPIRE` and its variants, with a condition", "It needs a majority of the key's replicas."),
     ("`SET`, `DELEX`", "Conditions, such as `NX`, `XX` and `IFEQ`, are refused."),
     ("`BITFIELD`, `BITOP`", "`SET`, `INCRBY`, and a destination that is also a source are refused."),
-    ("`GET`", "Returns the latest [sibling](../build/keys.md#siblings)."),
+    ("`GET`", "It fails with `SIBLINGS` if [siblings](../build/keys.md#siblings) need a merge."),
     ("`INCR` and its variants",
      "Every increment counts. Without a majority, [replies can repeat](../build/types.md#replies)."),
     ("`ZADD` with `NX`, `XX`, `GT` or `LT`", "It needs a majority of the key's replicas."),
