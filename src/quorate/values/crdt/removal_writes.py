@@ -21,6 +21,7 @@ from quorate.values.elements.changes import (
 from quorate.values.elements.merge import element_sort_key
 from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.versions.attempts import name_of_put
+from quorate.values.versions.conflicts import without_hidden
 
 
 def remove(buffer: EditBuffer, change: Change, elements: list[Element]) -> Outcome:
@@ -54,7 +55,7 @@ def remove_seen(buffer: EditBuffer, name: bytes, elements: list[Element], contex
     if not event.merges and (gone or resets):
         raise CodedError(NO_RESETS_ERROR, Code.NO_OBSERVED_RESETS)
     event.new_resets += resets
-    event.taken += map(name_of_put, strings)
+    event.taken += map(name_of_put, without_hidden(strings))
     for observed in resets:
         shard = (name, observed.actor, observed.run)
         if shard not in event.resets or event.resets[shard].counter < observed.counter:

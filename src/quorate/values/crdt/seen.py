@@ -13,16 +13,17 @@ from quorate.storage.element_types import Element
 from quorate.values.crdt.sums import observed_resets_for
 from quorate.values.elements.elements import COUNTER
 from quorate.values.versions.attempts import latest_of, name_of_put
+from quorate.values.versions.conflicts import without_hidden
 from quorate.values.versions.contexts import without_unread_strings
 
 _CONTEXT_DECODER = msgspec.msgpack.Decoder(Context)
 
 
-def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
+def of_string(context: Context, siblings: list[Sibling]) -> bytes:
     """Encode the versions of a string, given the `context` and the `siblings` that the read returned."""
     resets = tuple([observed for observed in context.marks if observed.name == COUNTER])
     context = without_unread_strings(context)
-    names = latest_of(tuple(map(name_of_put, siblings)))
+    names = latest_of(tuple(map(name_of_put, without_hidden(siblings))))
     return msgspec.msgpack.encode(
         Context(context.clock, ended=names, marks=resets, shown=context.shown, since=context.since)
     )

@@ -34,6 +34,12 @@ def must_be_merged(siblings: list[Sibling]) -> bool:
     return NO_EDIT in edits or (len(edits) > 1 and UNORDERED_EDIT in edits)
 
 
+def without_hidden(siblings: list[Sibling]) -> list[Sibling]:
+    """The `siblings` that a move takes along. A hidden one may be the first round of a put, whose second round must
+    still take effect (`values.plain.second_round`)."""
+    return siblings if must_be_merged(siblings) else siblings[-1:]
+
+
 def siblings_error(feature_level: int = FEATURE_LEVEL_MAX) -> CallerError:
     """The refusal. Pass the cluster's `feature_level` if it may be sent to another node."""
     return CodedError(_SIBLINGS_TEXT, Code.SIBLINGS) if feature_level >= LEVEL_0_17 else CallerError(_SIBLINGS_TEXT)
