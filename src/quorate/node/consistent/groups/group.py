@@ -192,7 +192,11 @@ class Group:
             self.publisher.publish(leader.last_committed(), leader)
             droppable = min(droppable, self.publisher.last_droppable())
         leader.raise_floor(droppable)
-        replies = [reply for one in ended for reply in self._answerable_replies(one)]
+        replies: list[Reply] = []
+        reads: list[Read] = []
+        for one in ended:
+            replies += self._answerable_replies(one)
+            reads += one.reads
         if copier is not None:
             replies += self._take_copied_replies(copier)
             copier.go_on()
@@ -201,14 +205,14 @@ class Group:
             replies = self._take_published_replies(leader, replies)
         if self.parked and leader.has_room:
             self.unpark(lambda job: not job.awaits_former_group)
-        reads = [read for one in ended for read in one.reads]
         if replies or reads:
             now_ms = node.ports.clock.monotonic_ms()
             node.load.in_flight -= len(replies) + len(reads)
             if ended:
                 node.load.on_answered(now_ms - ended[0].began_ms, now_ms)
             try:
-                self._answer_reads(reads, now_ms)
+                if reads:
+                    self._answer_reads(reads, now_ms)
             finally:
                 self._answer_all(replies)
 
