@@ -29,8 +29,14 @@ class LoopDisk:
 
     def mount(self) -> bool:
         """Mount the image. The journal is committed only on request, so the kernel saves nothing by chance."""
-        command = ["mount", "-o", "loop,commit=600", self._image, self.path]
-        return subprocess.run(command, check=False, capture_output=True).returncode == 0
+        # `mount -o loop` would reuse the last device, whose dead file system another mount namespace may still hold.
+        attached = subprocess.run(["losetup", "--find", "--show", self._image], check=False, capture_output=True)
+        if attached.returncode:
+            return False
+        device = attached.stdout.decode().strip()
+        mounted = subprocess.run(["mount", "-o", "commit=600", device, self.path], check=False, capture_output=True)
+        subprocess.run(["losetup", "--detach", device], check=True)  # Takes effect once it is unmounted.
+        return mounted.returncode == 0
 
     def cut_power(self) -> None:
         """Discard everything that is not synced, and mount the disk again. Its users must have ended."""
