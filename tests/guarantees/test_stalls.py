@@ -128,6 +128,26 @@ class TestARepeatedWrite:
         assert client.call("GET", "b:k") == value
 
 
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize(("previous", "count"), [("PING", 0), ("DEL b:{k}1", 0), ("SET b:{k}1 v", 1)])
+def test_a_repeated_delete_of_several_keys_counts_those_that_existed(conflicts, previous, count):
+    cluster, servers = start(conflicts, 4)
+    (target, _, _), (origin,) = cluster.preference_list(b"{k}1")
+    client = ClusterClient(cluster, servers[origin - 1])
+    client.pipeline(previous)
+    cluster.world.run(20)
+    cluster.talking.remove(target)
+    cluster.holds = messages_of(ForwardPut)
+    client.send("DEL b:{k}1 b:{k}2")
+    cluster.run_until(lambda: cluster.held_back, step_ms=1)
+    cluster.release_held()
+    cluster.holds = messages_of(ForwardReply)
+    cluster.world.run(10)
+    cluster.holds = no_messages
+    cluster.drops = lambda sender, receiver, message: target in (sender, receiver)
+    assert client.reply() == count and cluster.counter("forwards_repeated")
+
+
 @pytest.mark.extended
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])

@@ -41,10 +41,10 @@ from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
 from quorate.node.available.retries.forwarded import (
     as_attempt,
-    is_repeated_delete,
     may_repeat,
     policy_for,
     reply_with_previous,
+    reports_if_key_existed,
     with_delete_count,
     with_id,
 )
@@ -125,7 +125,7 @@ class PlainPath(Path):
 
     def _is_good_coordinator(self, put: Put) -> bool:
         request = request_of(put)
-        counts_key = request.delete and (request.shared_time > 0 or is_repeated_delete(request))
+        counts_key = request.delete and reports_if_key_existed(request)
         if (put.bucket.refuses_siblings or counts_key) and not put.is_routed:
             # One replica orders the key's DELs, so that only one of them finds it. It also orders all puts while none
             # may add a sibling.
@@ -206,7 +206,7 @@ class PlainPath(Path):
         )
         if first is None:
             limit_size(record, made.body)
-        if request.delete and is_repeated_delete(request) and earlier is None:
+        if request.delete and request.forward_id and reports_if_key_existed(request) and earlier is None:
             made = made.with_body(with_delete_count(node, key, request, record, made.body))
         if bucket.converting and not made.replaces_all and not bucket.reads_latest_only:
             if bucket.refuses_siblings and earlier is None and first is None:

@@ -170,6 +170,11 @@ def is_repeated_delete(request: PutRequest) -> bool:
     return request.delete and request.repeated and request.forward_id != 0
 
 
+def reports_if_key_existed(request: PutRequest) -> bool:
+    """True for a plain delete whose reply says whether its key has existed: a repeated DEL, or a multi-put's."""
+    return request.delete and (request.shared_time > 0 or is_repeated_delete(request))
+
+
 def as_attempt(node: NodeContext, put: Put, request: PutRequest, record: Record | None) -> PutRequest:
     """Return a write that its client's node may repeat, with its id. A repeated DEL reports whether its key has
     existed, as the merging path does."""
@@ -179,14 +184,14 @@ def as_attempt(node: NodeContext, put: Put, request: PutRequest, record: Record 
 
 
 def with_delete_count(node: NodeContext, key: bytes, request: PutRequest, old: Record | None, body: bytes) -> bytes:
-    """Return the new record `body` of a repeated DEL, from which a further repeat can tell its reply."""
+    """Return the new record `body` of a forwarded DEL, from which a repeat can tell its reply."""
     if has_seen_operation(old, request.forward_id) or _has_existed(node, key, request, old):
         return body
     return encode_record(with_nothing_deleted(decode_record(body), request.forward_id))
 
 
 def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Record | None) -> bool:
-    """True if a repeated DEL, or an earlier attempt at it, has found its key."""
+    """True if a forwarded DEL, or an earlier attempt at it, has found its key."""
     if record is None:
         return False
     entry = nothing_deleted_entry(request.forward_id)
