@@ -76,7 +76,9 @@ def test_commands_in_flight_outlast_a_stall(conflicts, size, after_ms, stalled):
     cluster.world.run(after_ms)
     for node in cluster.nodes if stalled == "all" else [stalled]:
         cluster.ports[node].pause(cluster.world.loop.now_us + 3_000_000)
-    assert_served(clients)
+    # A coordinator that returns can race with its substitute. A reply may then be unknown, but the write counts once.
+    may_race = stalled != "all" and conflicts != "none"
+    assert_served([one for one in clients if not (may_race and "done, but raced" in str(one.reply()))])
     assert_applied(clients[0], conflicts, 2 * size)
 
 

@@ -38,7 +38,6 @@ def cost_of():
         ("SET", "", 1.8),  # Syncs of varying length split the clients into smaller batches.
         ("SET", "durability=os", 1.3),
         ("GET", "", 0.7),
-        ("none GET", "", 0.1),
         ("Celery job", "", 7.5),  # The leader asks a follower before it answers a read.
         ("Celery job", "read_lease=true", 6.0),
     ],
@@ -46,14 +45,13 @@ def cost_of():
 def test_more_workers_add_few_messages(cost_of, name, setting, messages_max, workers):
     small, large = cost_of(name, 1, setting), cost_of(name, workers, setting)
     assert small.messages <= messages_max
-    # Requests that share a round cost a small fraction of a message, which grows with the number of leaders.
-    assert large.messages <= max(1.5 * small.messages, 0.5)
+    assert large.messages <= 1.5 * small.messages
 
 
 @pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])
-@pytest.mark.parametrize(("name", "messages_max"), [("none SET", 0.7), ("16 databases", 1.5)])
-def test_leaders_share_the_writes_and_still_batch_them(cost_of, name, messages_max, workers):
-    """A single leader puts all writes in flight into one message, so a ratio to it would say little."""
+@pytest.mark.parametrize(("name", "messages_max"), [("none GET", 0.3), ("none SET", 0.7), ("16 databases", 1.5)])
+def test_leaders_share_the_requests_and_still_batch_them(cost_of, name, messages_max, workers):
+    """A single leader puts all requests in flight into one message, so a ratio to it would say little."""
     small, large = cost_of(name, 1), cost_of(name, workers)
     assert large.messages <= messages_max
     assert small.busiest_us / large.busiest_us >= workers / 2

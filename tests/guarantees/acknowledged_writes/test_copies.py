@@ -230,7 +230,7 @@ def test_values_of_any_age_survive_lowering_the_replica_count(absent: str, hours
     else:
         for number in (1, 3):
             lose_hints(cluster, number)
-    cluster.join(2)
+    cluster.come_back(2)
     changes = {"n": f"{n}", "r": "1", "w": f"{n}"}
     configure_bucket(cluster, **changes)
     cluster.world.run(120_000)

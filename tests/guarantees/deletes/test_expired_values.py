@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.keyspace import storage_key
+from quorate.base.limits import CLOCK_CHECK_INTERVAL_MS
 from quorate.base.options import NodeOptions
 from quorate.net.waits import run
 from quorate.node.common.conditional_delete import delete_if_unchanged
@@ -196,7 +197,8 @@ def test_a_write_survives_if_it_arrives_while_the_replicas_compare_the_expired_v
 
 @each_kind
 def test_a_clock_that_jumps_ahead_deletes_nothing(conflicts):
-    cluster = cluster_of(conflicts)
+    options = NodeOptions(expired_kept_ms=OPTIONS.expired_kept_ms, clock_check_interval_ms=CLOCK_CHECK_INTERVAL_MS)
+    cluster = cluster_of(conflicts, options=options)
     cluster.call(1, f"SET b:k {VALUE} EX 600; wait 500")
     cluster.ports[cluster.preference_list(b"k")[0][0]].skew_ms += 3_600_000
     cluster.world.run(DELETED_MS)

@@ -68,13 +68,13 @@ def test_restoring_a_member_loses_no_decided_change_and_decides_none_twice(copy:
     cluster.join(2)
     cluster.join(3)
     cluster.world.run(10_000)
-    refused = change_bucket_and_wait(cluster, 3, b"carts", n="2", r="1", w="2")
+    refused = change_bucket_and_wait(cluster, 3, b"carts", ttl="60")
     assert isinstance(refused, Failure) and refused.kind == "unavailable", "n1 alone knows what n2 has voted for"
     assert "nothing was changed: n2 cannot vote" in refused.message
     assert "Start n1" in refused.message and "quorate force --lost n1" in refused.message
     cluster.join(1)
     cluster.world.run(2_000)
-    assert isinstance(change_bucket_and_wait(cluster, 3, b"carts", n="2", r="1", w="2"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 3, b"carts", ttl="60"), Admin)
     cluster.world.run(2_000)
     tables = [(node.ring().version, node.buckets()) for node in cluster.nodes.values()]
     assert tables[0] == tables[1] == tables[2]

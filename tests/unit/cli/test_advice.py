@@ -109,9 +109,20 @@ def test_the_commands_suggested_after_a_refused_leave_succeed(kind: str, stopped
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["replace", "force"])
 def test_the_suggested_commands_succeed_if_lowering_n_waits_for_a_dead_node(kind: str) -> None:
-    cluster = cluster_with_dead_nodes(3, 3)
-    assert isinstance(cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(DEFAULTS, {"n": "2"}, reply)), Admin)
+    cluster = cluster_with_dead_nodes(3)
+    cluster.nodes[1].admin.set_bucket(DEFAULTS, {"n": "2"}, lambda _: None)
+    cluster.kill(3)
     follow_advice(cluster, wait_for_blocked_message(cluster), kind)
+
+
+@pytest.mark.extended
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("kind", ["replace", "force"])
+def test_the_suggested_commands_succeed_if_lowering_n_is_refused_for_a_dead_node(kind: str) -> None:
+    cluster = cluster_with_dead_nodes(3, 3)
+    refused = cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(DEFAULTS, {"n": "2"}, reply))
+    assert isinstance(refused, Failure)
+    follow_advice(cluster, refused.message, kind)
 
 
 @pytest.mark.slow

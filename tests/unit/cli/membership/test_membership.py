@@ -9,7 +9,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from quorate.base.errors import Unavailable
+from quorate.base.errors import Unavailable, with_code
+from quorate.base.reply_codes import word_of
 from quorate.cli.common import options
 from quorate.cli.connections import cluster_link
 from quorate.cli.connections.link import Link
@@ -463,7 +464,8 @@ def test_a_change_during_a_cut_between_regions_fails_at_the_first_member(monkeyp
     cluster.isolate(2, 4, 6)
     refusal = cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"ttl": "5"}, reply))
     members = typed(MembersDocument, {"members": [{"client_address": "other:1"}]})
-    document = MagicMock(side_effect=[members, Unavailable(refusal.message), {}])
+    error = with_code(Unavailable(refusal.message), word_of(refusal.code))
+    document = MagicMock(side_effect=[members, error, {}])
     monkeypatch.setattr(Link, "_connect_to", MagicMock())
     monkeypatch.setattr(Link, "call", document)
     with cluster_link.ClusterLink("first:1", None) as link:

@@ -177,15 +177,15 @@ def test_a_fenced_node_reports_why_it_has_no_estimate() -> None:
 @pytest.mark.slow
 def test_commit_times_are_measured_at_the_buckets_durability_level() -> None:
     cluster = measured_cluster()
+    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"fast", {"durability": "os"}, reply))
+    cluster.world.run(5_000)
     syncs: list[int] = []
     engine = cluster.engines[1]
     sync = engine.sync
     engine.sync = lambda done: (syncs.append(1), sync(done))[1]  # type: ignore[method-assign]
-    fetch_staleness(cluster)
+    fetch_staleness(cluster, b"fast")
     assert syncs == []
-    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"safe", {"durability": "fsync"}, reply))
-    syncs.clear()
-    fetch_staleness(cluster, b"safe")
+    fetch_staleness(cluster)
     assert len(syncs) == STALENESS_COMMITS
 
 

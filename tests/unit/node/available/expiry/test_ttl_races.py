@@ -47,9 +47,11 @@ VALUE_AFTER_EDIT = {
 TTL_AFTER_CHANGE = {"EXPIRE @ 100": 100, "EXPIRE @ 900": 900, "EXPIRE @ 900; GETEX @ EX 200": 200, "PERSIST @": -1}
 
 
-def read_value_and_ttl(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
-    """Return the key's value, and its TTL rounded to 100 s."""
+def read_value_and_ttl(cluster: RedisCluster, number: int) -> tuple[bytes | list[bytes] | None, int]:
+    """Return the key's value or its siblings that need a merge, and its TTL rounded to 100 s."""
     value, ttl_s = [cluster.call(cluster.second, on_numbered_key(number, read)) for read in ("GET @", "TTL @")]
+    if str(value).startswith("SIBLINGS"):
+        value = [row[0] for row in cluster.call(cluster.second, on_numbered_key(number, "KV.GET @"))[1]]
     return value, round(ttl_s, -2) if ttl_s > 0 else ttl_s
 
 
@@ -68,7 +70,7 @@ def test_an_edit_and_a_ttl_change_both_survive_a_partition(properties: str) -> N
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 def test_ttls_merge_correctly_after_several_changes_on_both_sides_of_a_partition(conflicts: str) -> None:
     expected = {
-        ("SET @ a", "APPEND @ b; EXPIRE @ 100", "APPEND @ c"): (b"ac", 100),
+        ("SET @ a", "APPEND @ b; EXPIRE @ 100", "APPEND @ c"): (b"ac" if conflicts == "lww" else [b"ab", b"ac"], 100),
         ("HSET @ f 1", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),
         ("INCR @", "INCR @; EXPIRE @ 100", "SET @ 10 KEEPTTL"): (b"11", 100),
         ("INCR @", "EXPIRE @ 100", "SET @ 10 KEEPTTL; EXPIRE @ 200"): (b"10", 200),
