@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from quorate.client import asynchronous_collections as aio
 from quorate.client.blocking import Blocking, blocking
+from quorate.client.read_only_values import make_read_only
 from quorate.client.wire.commands import Key
 
 _ABSENT: Final = object()
@@ -51,7 +52,7 @@ class Map(Blocking[aio.Map], _ComparedByIdentity):
         value = self.get(field, _ABSENT)
         if value is _ABSENT:
             raise KeyError(field)
-        return value
+        return make_read_only(value)
 
     def __delitem__(self, field: Key) -> None:
         if not self.remove(field):

@@ -1,6 +1,8 @@
 """The usual mistakes with values and transactions work or are refused."""
 
 import asyncio
+import json
+from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
 from datetime import timedelta
 from itertools import pairwise
@@ -216,3 +218,43 @@ def test_a_handle_cannot_be_taken_for_its_contents(cluster, kind):
     asyncio.run(check_asyncio())
     with quorate.connect(cluster.seeds, timeout_ms=20_000) as db:
         check(getattr(db.bucket("shop"), kind)("empty"), kind != "counter")
+
+
+GIFT = {"to": "Bob", "tags": ["red", {"size": 1}]}
+
+
+@pytest.fixture
+def cart(cluster):
+    data = json.dumps(GIFT).encode()
+    replies = {b"HGET": b"$%d\r\n%b\r\n" % (len(data), data), b"HSET": b":0\r\n"}
+    cluster.nodes[0].script = lambda arguments: replies.get(arguments[0])
+    with quorate.connect(cluster.seeds, timeout_ms=20_000) as db:
+        yield db.bucket("shop").map("cart")
+
+
+def test_a_change_inside_a_field_of_a_map_is_refused(cluster, cart):
+    with pytest.raises(TypeError):
+        cart["gift"]["to"] = "Eve"
+    with pytest.raises(TypeError):
+        cart["gift"]["tags"] += ["big"]
+    with pytest.raises(TypeError):
+        cart["gift"]["tags"].append("big")
+    with pytest.raises(TypeError):
+        del cart["gift"]["tags"][1]["size"]
+    assert cart["gift"] == GIFT and not cluster.sent(b"HSET")
+
+
+def test_a_changed_copy_of_a_field_can_be_assigned(cluster, cart):
+    for gift in (cart.get("gift"), deepcopy(cart["gift"])):
+        gift["tags"].clear()
+        cart["gift"] = gift
+    cart["gift"] |= {"tags": []}
+    cart["other"] = cart["gift"]
+    assert [json.loads(one[-1]) for one in cluster.sent(b"HSET")] == [{"to": "Bob", "tags": []}] * 3 + [GIFT]
+
+
+def test_another_thread_joins_a_transaction_through_tx(cluster):
+    with quorate.connect(cluster.seeds, timeout_ms=20_000) as db, ThreadPoolExecutor(1) as pool:
+        db.transaction(lambda tx: pool.submit(tx.bucket("stock").update, "tea", str).result())
+    (commit,) = sent_writes(cluster)
+    assert checked_keys(commit) == [b"stock:tea"]
