@@ -1,8 +1,8 @@
 """The rules of a *conversion*, which changes the `conflicts` mode of a bucket that holds data.
 
-A key whose live siblings differ aborts the conversion, and puts add no sibling while it runs. Only if the operator
-allows it, such a key keeps its latest live sibling. A tombstone or an expired value never wins over a live sibling,
-even with a later timestamp.
+A key whose live siblings differ aborts the conversion. A put that would add a sibling is refused, or aborts it too
+(`node.common.buckets.new_siblings`). Only if the operator allows it, such a key keeps its latest live sibling. A
+tombstone or an expired value never wins over a live sibling, even with a later timestamp.
 
 Each mode resolves differing copies in its own way, so a *plan* (a ring change in stages) makes all copies equal before
 the mode changes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from itertools import product
 from typing import Any
 
@@ -33,6 +34,9 @@ ONE_VALUE_COMMANDS = (
     "COPY b:k b:other REPLACE",
     "GETEX b:k EX 100",
     "GETEX b:k PERSIST",
+    "INCR b:k",
+    "DECRBY b:k 2",
+    "INCRBYFLOAT b:k 0.5",
     "APPEND b:k x",
     "SETRANGE b:k 0 x",
     "GETSET b:k x",
@@ -64,8 +68,9 @@ def is_refused(reply: Any) -> bool:
 @pytest.mark.parametrize(("then", "values"), [("PING", [b"1", b"2"]), ("INCR b:k", [b"1", b"3"])])
 def test_commands_for_one_value_refuse_siblings_and_change_nothing(then: str, values: list[bytes]) -> None:
     cluster = RedisCluster()
-    write_siblings(cluster, b"1", b"2")
-    cluster.call(cluster.first, then)
+    cluster.call(cluster.first, "SET b:k 0")
+    context = cluster.context()
+    cluster.on_both_sides(f"KV.PUT b:k 1 CTX {context}", f"KV.PUT b:k 2 CTX {context}; {then}")
     for line, node in product(ONE_VALUE_COMMANDS, (cluster.first, cluster.fallback)):
         assert is_refused(cluster.call(node, line)), line
     assert stored_values(cluster) == values
@@ -205,6 +210,43 @@ def test_one_of_two_racing_updates_is_refused_while_conflicts_changes() -> None:
     resume_conversions(cluster)
     cluster.run_until(lambda: conflicts_at(cluster, 1) == "lww", "the change ends")
     assert stored_values(cluster) == [b"%d" % done]
+
+
+def check_race_during_conversion(cluster: RedisCluster, send_both: Callable[[str], list[Any]]) -> None:
+    """Both writes are acknowledged through different coordinators, so the change must fail before its walk ends."""
+    cluster.call(1, "SET b:k 0; wait 1000; PING")
+    context = cluster.call(1, "KV.GET b:k")[0].decode()
+    stall_conversions(cluster)
+    begin_conversion(cluster, 1, "lww", drop_siblings="false")
+    cluster.until_stage(Stage.READ_OLD)
+    cluster.world.run(1_000)
+    assert not isinstance(cluster.call(1, "SET b:other 0"), Exception)
+    send_both(context)
+    cluster.world.run(3_000)
+    assert "'k'" in json.loads(cluster.call(1, "KV.TRANSFERS"))["abort_reason"]
+    assert (conflicts_at(cluster, 1), len(stored_values(cluster))) == ("siblings", 2)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("line", ["KV.PUT b:k {node} CTX {context}", "APPEND b:k {node}"])
+def test_a_sibling_from_another_region_aborts_a_change_of_conflicts(line: str) -> None:
+    cluster = Regions()
+    check_race_during_conversion(
+        cluster, lambda context: cluster.race(*[(0, node, line.format(node=node, context=context)) for node in (1, 2)])
+    )
+
+
+def test_a_sibling_from_a_second_coordinator_aborts_a_change_of_conflicts() -> None:
+    cluster = RedisCluster()
+
+    def send_both(context: str) -> list[Any]:
+        cluster.nodes[cluster.second].peers.note_return(cluster.first)  # It now prefers itself as the coordinator.
+        sent = [(0, node, f"KV.PUT b:k {node} CTX {context}") for node in (cluster.first, cluster.second)]
+        replies = race(cluster, *sent)
+        assert not any(isinstance(reply, Exception) for reply in replies)
+        return replies
+
+    check_race_during_conversion(cluster, send_both)
 
 
 def test_at_the_last_releases_level_only_an_empty_bucket_changes_without_the_option() -> None:

@@ -77,6 +77,8 @@ class NodeContext:
         self.quotas = Quotas(self.parts, view, storage, self.sizes)
         self.key_uses = self.quotas.uses
         self.gate = WriteGate(view, self.write_holds, self.quotas)
+        self.on_new_sibling: list[Callable[[bytes], None]] = []
+        """Called with a key that has got a sibling which the running change of `conflicts` would drop."""
         self.on_second_round: Callable[[bytes, bytes, Context], None] | None = None
         """A hook for the simulator, called when a put writes again to replace versions that its coordinator missed."""
         self.on_conditional_delete: list[Callable[[bytes, Record], None]] = []

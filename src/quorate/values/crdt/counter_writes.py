@@ -140,6 +140,8 @@ def _compute_sum(buffer: EditBuffer, name: bytes, elements: list[Element], amoun
     kind = name[:1]
     value: ElementValue
     if kind == read.COUNTER:
+        if len(buffer.siblings) > 1:
+            buffer.only_string()  # Refuses siblings that need a merge.
         text = buffer.siblings[-1].value if buffer.siblings else None
         value = (
             read.number_text_plus_sums(text, read.amounts_in(buffer.without_reset_sums(elements))) if elements else text

@@ -8,7 +8,7 @@ without knowing their types. This module interprets the result:
   remains, so a concurrent add wins over a remove.
 - Increments are stored beside the assignment, in one counter shard for each actor (`values.crdt.sums`). Readers see the
   assigned number plus all shards.
-- A string and its counter are one value: INCR adds to the latest sibling.
+- A string and its counter are one value: increments count towards the latest sibling.
 
 Readers see one type for each key. If two types were written concurrently, they see the one that changed last. The other
 type stays hidden until the visible members are removed, or a write of the whole key replaces both.

@@ -14,6 +14,7 @@ from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
+from quorate.node.common.buckets.new_siblings import may_add_sibling, reply_after_check
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.quotas import EVICTION_BEHIND
 from quorate.values.elements.changes import IF_KEY_PRESENT
@@ -66,6 +67,8 @@ class Admission:
             return False
         if bucket.converting:
             put.w = max(put.w, bucket.w)
+            if bucket.refuses_siblings and put.placement.coordinates and may_add_sibling(request):
+                put.reply = reply_after_check(node, put)
         changes = request.changes
         if bucket.is_limited and (changes or request.step is not None or node.key_uses.needs_all_writes):
             node.key_uses.note(put.key)  # A removal leaves no time in the record.

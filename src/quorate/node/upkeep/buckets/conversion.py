@@ -36,6 +36,7 @@ from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.metadata.plans.succession import abort_conversion
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
+from quorate.node.common.buckets.new_siblings import count_dispensable_replicas
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
@@ -103,6 +104,8 @@ class Conversion(Component):
         self._partitions = ConvertedPartitions(node)
         self._large_count = 0
         self._reported_done = 0.0
+        self._is_aborting = False
+        node.on_new_sibling.append(lambda key: run(self._abort_for_siblings(key)))
         self._task = node.ports.tasks.add(
             TASK_NAME, self._run_conversion, progress=lambda: f"records read: {self._records_read:,}"
         )
@@ -128,6 +131,12 @@ class Conversion(Component):
         if not self._large_count and self._conversion_rank is not None:
             return False
         buckets = [one for one in self._partitions.buckets().values() if one.converting]
+        if any(
+            len(set(placement.all_replicas).intersection(away)) > count_dispensable_replicas(placement)
+            for scheme in {one.scheme for one in buckets if one.refuses_siblings}
+            for placement in view.placements_of(scheme)
+        ):
+            return False
         return not any(one.uses_consensus for one in buckets) and all(
             len(set(placement.read_replicas).difference(away)) >= w
             for scheme, w in {(one.scheme, one.w) for one in buckets}
@@ -407,9 +416,20 @@ class Conversion(Component):
         if not is_certain or self._conversion_rank != rank:
             return False
         if refuses_siblings and would_drop_siblings(record, self._ports.clock.wall_ms()):
-            await self._decisions.decided(partial(abort_conversion, began=rank[1], reason=_describe_siblings(key)))
+            await self._abort_for_siblings(key)
             return False
         return await self._write_settled(key, encode_record(record), version, rank)
+
+    async def _abort_for_siblings(self, key: bytes) -> None:
+        transition = self._view.ring.transition
+        if self._is_aborting or transition is None or not self._view.bucket_of(key).refuses_siblings:
+            return
+        self._is_aborting = True
+        try:
+            reason = _describe_siblings(key)
+            await self._decisions.decided(partial(abort_conversion, began=transition.began, reason=reason))
+        finally:
+            self._is_aborting = False
 
     def _reread_if_paged(self, copy: Copy) -> Copy:
         """Reread `copy` if it is a large collection: its contents are stored in separate pages, which may have been
