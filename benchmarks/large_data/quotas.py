@@ -178,7 +178,7 @@ def kept_shares(address: str, policy: str) -> list[float]:
         for number in range(100):
             locks.expire(str(number), 3_600)
         if turn == 0:  # The two stores count bytes differently.
-            pages.config_set("maxmemory", pages.info("memory")["used_memory"])
+            pages.config_set("maxmemory", pages.info("memory")["used_memory"], "evict-now", "yes")
         if turn >= 0:
             store(pages, range(3_000 + 100 * turn, 3_100 + 100 * turn), 4_000, 1_800)
         time.sleep(1)

@@ -86,7 +86,8 @@ def outcomes_at_limit(side, policy, form):
     for number, line in enumerate(LINES):
         for key in KEYS.keys() & line.split():
             call(side, *[with_own_keys(number, one) for one in KEYS[key].split("; ")])
-    call(side, f"CONFIG SET maxmemory 1 maxmemory-policy {policy}")
+    consent = "evict-now yes" if isinstance(side, QuorateSide) else ""
+    call(side, f"CONFIG SET maxmemory 1 maxmemory-policy {policy} {consent}")
     settle(side)
     outcomes = {}
     for number, line in enumerate(LINES):

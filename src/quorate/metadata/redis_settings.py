@@ -14,6 +14,8 @@ SENTINEL_NAME = "mymaster"
 
 ALL_EVENT_CLASSES: Final = "g$lshzxetd"
 NO_EVICTION: Final = "noeviction"
+EVICT_NOW: Final = "evict-now"
+"""The option with which one CONFIG SET accepts that its new limit evicts stored keys."""
 POLICIES: Final = (
     NO_EVICTION,
     *[f"{keys}-{order}" for keys in ("allkeys", "volatile") for order in ("lru", "lfu", "random")],
@@ -41,6 +43,14 @@ class RedisSettings(msgspec.Struct, frozen=True):
     def evicts_any_key(self) -> bool:
         """True if the databases are a cache. Under a `volatile-` policy, they also hold data that must stay."""
         return bool(self.maxmemory) and self.policy.startswith("allkeys-")
+
+    def may_evict_more_than(self, other: RedisSettings) -> bool:
+        """True if these settings may evict a key that `other` keeps."""
+        if not self.maxmemory or self.policy == NO_EVICTION:
+            return False
+        if not other.maxmemory or other.policy == NO_EVICTION:
+            return True
+        return self.maxmemory < other.maxmemory or (self.evicts_any_key and not other.evicts_any_key)
 
     @property
     def shown_events(self) -> str:

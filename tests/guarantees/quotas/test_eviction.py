@@ -87,7 +87,7 @@ def test_subscribers_and_tracking_clients_learn_of_an_eviction():
     subscriber.call("PSUBSCRIBE", "__keyevent*")
     tracker.pipeline("HELLO 3", "CLIENT TRACKING ON")
     tracker.call("GET", "b:k")
-    cluster.call(1, "CONFIG SET maxmemory 1kb maxmemory-policy allkeys-lru; wait 3000; PING")
+    cluster.call(1, "CONFIG SET maxmemory 1kb maxmemory-policy allkeys-lru evict-now yes; wait 3000; PING")
     assert [one[2:] for one in subscriber.pushed()] == [[b"__keyevent@0__:evicted", b"b:k"]]
     assert [b"invalidate", [b"b:k"]] in tracker.pushed()
     assert b"evicted_keys:1\r" in cluster.call(cluster.first, "INFO stats")
@@ -114,6 +114,21 @@ def test_a_volatile_policy_spares_keys_without_a_ttl_and_then_refuses(conflicts)
     assert len(kept(cluster, "b:job#", 20)) == 20
 
 
+def test_a_limit_that_would_evict_stored_keys_needs_consent():
+    cluster = RedisCluster(size=3)
+    write(cluster, f"SET b:# {VALUE}", 20, pause_ms=0)
+    for allowed, refused in (
+        ("maxmemory 1m maxmemory-policy allkeys-lru", "maxmemory 10k"),
+        ("maxmemory 10k maxmemory-policy noeviction", "maxmemory-policy allkeys-lru"),
+        ("maxmemory 10k maxmemory-policy volatile-lru evict-now yes", "maxmemory-policy allkeys-lru evict-now no"),
+    ):
+        assert cluster.call(1, f"CONFIG SET {allowed}") == b"OK"
+        assert "evict-now yes" in str(cluster.call(2, f"wait 1000; CONFIG SET {refused}"))
+        cluster.world.run(3_000)
+        assert len(kept(cluster, "b:#", 20)) == 20
+    assert cluster.call(1, "CONFIG SET maxmemory 11k") == b"OK"
+
+
 def test_a_cache_in_several_regions_counts_one_copy():
     cluster = Regions(CACHE, nodes_per_region=2)
     write(cluster, f"SET b:# {VALUE}", 90, pause_ms=150)
@@ -131,7 +146,7 @@ def test_a_volatile_policy_spares_a_key_whose_persist_its_replica_has_missed():
         ),
     )
     assert cluster.call(cluster.second, "PERSIST b:k") == 1
-    cluster.call(cluster.first, "CONFIG SET maxmemory 40k maxmemory-policy volatile-lru; wait 5000; PING")
+    cluster.call(cluster.first, "CONFIG SET maxmemory 40k maxmemory-policy volatile-lru evict-now yes; wait 5000; PING")
     assert used_memory(cluster) <= 40_000
     assert cluster.call(cluster.second, "TTL b:k") == -1
 
@@ -191,7 +206,7 @@ def test_any_use_of_a_key_at_any_node_keeps_it(conflicts, create, use):
     cluster.call(1, "CONFIG SET maxmemory 1m maxmemory-policy allkeys-lru")
     write(cluster, create.replace("@", "x" * 500), 80, pause_ms=5)
     write(cluster, use, 12, pause_ms=0)
-    cluster.call(1, f"CONFIG SET maxmemory {used_memory(cluster) * 2 // 3}; wait 3000; PING")
+    cluster.call(1, f"CONFIG SET maxmemory {used_memory(cluster) * 2 // 3} evict-now yes; wait 3000; PING")
     found = kept(cluster, "b:#", 80)
     assert found[:12] == list(range(12))
     assert 46 < len(found) < 55
@@ -205,7 +220,7 @@ def test_expired_keys_that_still_count_go_before_live_ones(conflicts):
     expiry_ms = (cluster.ports[1].wall_ms() // slot_ms + 18) * slot_ms + 1
     write(cluster, f"SET b:brief# {VALUE} PXAT {expiry_ms}", 60, pause_ms=0)
     cluster.world.run(expiry_ms + 300 - cluster.ports[1].wall_ms())
-    cluster.call(1, "CONFIG SET maxmemory 100k maxmemory-policy allkeys-lru; wait 1000; PING")
+    cluster.call(1, "CONFIG SET maxmemory 100k maxmemory-policy allkeys-lru evict-now yes; wait 1000; PING")
     assert 80_000 < used_memory(cluster) <= 102_000
     assert len(kept(cluster, "b:live#", 15)) == 15
 
@@ -215,7 +230,7 @@ def test_writes_go_on_while_a_cache_shrinks_to_a_lower_limit():
     write(cluster, f"SET b:# {VALUE}", 100, pause_ms=0)
     for node in cluster.nodes.values():
         node.quotas.on_excess.clear()  # As slow as the eviction of a huge cache.
-    cluster.call(1, "CONFIG SET maxmemory 50k maxmemory-policy allkeys-lru")
+    cluster.call(1, "CONFIG SET maxmemory 50k maxmemory-policy allkeys-lru evict-now yes")
     write(cluster, "SET b:small# v", 15, pause_ms=1_000)
     assert used_memory(cluster) > 200_000
 
@@ -322,7 +337,7 @@ def test_a_cache_that_is_larger_than_a_sample_spares_a_busy_majority(monkeypatch
     write(cluster, f"SET b:idle# {VALUE}", 80, pause_ms=0)
     cluster.world.run(5_000)
     write(cluster, f"SET {busy} {VALUE}", 400, pause_ms=0)
-    cluster.call(1, "CONFIG SET maxmemory 900k maxmemory-policy allkeys-lru; wait 4000; PING")
+    cluster.call(1, "CONFIG SET maxmemory 900k maxmemory-policy allkeys-lru evict-now yes; wait 4000; PING")
     assert used_memory(cluster) <= 900_000
     assert len(kept(cluster, busy, 400)) == 400
 
@@ -333,5 +348,5 @@ def test_a_cache_shrinks_although_all_its_keys_are_in_constant_use():
     cluster.call(1, "CONFIG SET maxmemory 1m maxmemory-policy allkeys-lru")
     for turn in range(120):
         kept(cluster, "b:#", 12)
-        cluster.call(1, "CONFIG SET maxmemory 13k" if turn == 5 else "wait 100; PING")
+        cluster.call(1, "CONFIG SET maxmemory 13k evict-now yes" if turn == 5 else "wait 100; PING")
     assert 4 <= len(kept(cluster, "b:#", 12)) <= 6

@@ -10,7 +10,7 @@ from quorate.cli.common.options import yes_option
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.size_limits import losses_by_maxmemory
 from quorate.cli.output.tables import show_document, show_message
-from quorate.metadata.redis_settings import POLICIES
+from quorate.metadata.redis_settings import EVICT_NOW, POLICIES
 
 
 @click.command("maxmemory", epilog="\b\nExample:\n  quorate maxmemory 20gb --policy allkeys-lru")
@@ -32,7 +32,10 @@ def maxmemory_command(size: str | None, policy: str | None, yes: bool, cluster: 
     with cluster.link() as link:
         if words:
             limit, rule = (value or link.command("CONFIG", "GET", name)[1].decode() for name, value in wanted.items())
-            warn_and_confirm(losses_by_maxmemory(link, parse_size("maxmemory", limit, REDIS_UNITS), rule), yes, as_json)
+            losses = list(losses_by_maxmemory(link, parse_size("maxmemory", limit, REDIS_UNITS), rule))
+            warn_and_confirm(losses, yes, as_json)
+            if losses or yes:
+                words += [EVICT_NOW, "yes"]
             link.command("CONFIG", "SET", *words, write=True)
         found = [link.command("CONFIG", "GET", name)[1].decode() for name in wanted]
     text = f"maxmemory={format_size(int(found[0]), REDIS_UNITS)}\npolicy={found[1]}"

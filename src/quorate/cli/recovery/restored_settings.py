@@ -10,7 +10,7 @@ from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
 from quorate.cli.connections.link import Link
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.redis_settings import NO_EVICTION
+from quorate.metadata.redis_settings import EVICT_NOW, NO_EVICTION
 
 
 def restore_settings(metadata: ClusterMetadata, link: Link, applies: bool) -> None:
@@ -29,8 +29,10 @@ def restore_settings(metadata: ClusterMetadata, link: Link, applies: bool) -> No
             advice = f"To take the backup's value: CONFIG SET {name} {shlex.quote(value)}"
             click.echo(printable(f"{name}: not changed. {advice}"), err=True)
             continue
+        # The restore has already asked about the keys that the backup's limit evicts.
+        consent = (EVICT_NOW, "yes") if name.startswith("maxmemory") else ()
         try:
-            link.command("CONFIG", "SET", name, value, write=True)
+            link.command("CONFIG", "SET", name, value, *consent, write=True)
         except CallerError as error:
             click.echo(printable(f"{name}={value} was not set: {error}"), err=True)
     if delay_s := metadata.auto_replace.delay_s:

@@ -85,7 +85,7 @@ class LimitLoad(Bursts):
         size = max(LIMIT_BYTES_MIN, int(used_bytes / rng.choice(FULLNESS))) if self._tide == REST else 0
         if bucket:
             return f"KV.BUCKET {bucket} max_size={size} when_full={rng.choice(('evict', 'refuse'))}"
-        return f"CONFIG SET maxmemory {size} maxmemory-policy {rng.choice(POLICIES)}"
+        return f"CONFIG SET maxmemory {size} maxmemory-policy {rng.choice(POLICIES)} evict-now yes"
 
     def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
         self.send(number, [self._command(rng) for _ in range(1 if self._tide == REST else COMMANDS_PER_TURN)], done)

@@ -61,7 +61,7 @@ class LimitSimulation(Phases[LimitLoad]):
             self.repeat(f"SET {bucket}:1 {'x' * LIMIT_BYTES_MIN}")
         self.repeat(f"CONFIG SET maxmemory {LIMIT_BYTES_MIN} maxmemory-policy noeviction")
         self.repeat(f"SET {BUCKETS[0]}:0 probe", is_oom)
-        self.repeat("CONFIG SET maxmemory-policy allkeys-lru")
+        self.repeat("CONFIG SET maxmemory-policy allkeys-lru evict-now yes")
         self.wait(lambda: self.load.judge.size_bytes(ALL_DATABASES) < 1.1 * LIMIT_BYTES_MIN, "the cache did not shrink")
         self.repeat("CONFIG SET maxmemory 0")
         self._check_victims()

@@ -58,12 +58,12 @@ class VictimChecker:
         self._read_busy_keys()
         loop.run_until(loop.now_us + 1000 * IDLE_MS)
         size_bytes = self._load.judge.size_bytes(ALL_DATABASES) - stale_bytes // 4
-        self._driver.repeat(f"CONFIG SET maxmemory {size_bytes}")
+        self._driver.repeat(f"CONFIG SET maxmemory {size_bytes} evict-now yes")
         self._await_size(size_bytes)
         if has_fault:
             self._kill_host()
         size_bytes -= stale_bytes // 4
-        self._driver.repeat(f"CONFIG SET maxmemory {size_bytes}")
+        self._driver.repeat(f"CONFIG SET maxmemory {size_bytes} evict-now yes")
         self._await_size(size_bytes)
         self._driver.wait(self._cluster.whole, "a host did not return")
         self._busy_keys = []

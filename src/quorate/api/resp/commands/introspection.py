@@ -36,7 +36,7 @@ from quorate.interface.reports.bucket_sizes import ClusterSizes
 from quorate.interface.reports.command_log import SLOW_LOG_LENGTH_MAX
 from quorate.interface.reports.server_figures import HostReport, HostRequest, SlowEntry
 from quorate.interface.store import Store
-from quorate.metadata.redis_settings import ALL_EVENT_CLASSES, NO_EVICTION, POLICIES, describe_excess
+from quorate.metadata.redis_settings import ALL_EVENT_CLASSES, EVICT_NOW, NO_EVICTION, POLICIES, describe_excess
 from quorate.metadata.size_limits import is_in_database
 from quorate.net.address import split_address
 from quorate.values.key_summary import summary_of
@@ -237,12 +237,11 @@ def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
 def _change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
     """Apply CONFIG SET, and reply. It changes all the settings, or raises `CallerError` and changes none."""
     server = connection.server
+    may_evict = _parse_switch(EVICT_NOW, changes.pop(EVICT_NOW, "no"))
     shared = _extract_cluster_settings(changes)
     change_own_settings(server, changes)
-    if shared.keys() & {"maxmemory", "maxmemory_policy"}:
-        _log_losses(server.store, shared, connection.state.account.name)
     if shared:
-        server.store.notifications.configure(shared, _reply_when_changed(connection))
+        _change_cluster_settings(connection, shared, may_evict)
     elif connection.state.host is not None:
         connection.state.host.ask(HostRequest(changes), _reply_when_changed(connection))
     else:
@@ -269,22 +268,39 @@ def _reply_when_changed(connection: RespConnection) -> Callable[[object], None]:
     return on_result
 
 
-def _log_losses(store: Store, changes: dict[str, object], user: str) -> None:
-    """Log a warning if the new `maxmemory` will delete data. CONFIG SET has no way to warn its client."""
-    wanted = replace(store.notifications.settings, **changes)
+def _change_cluster_settings(connection: RespConnection, changes: dict[str, object], may_evict: bool) -> None:
+    """Refuse a limit that would evict stored keys, unless `may_evict`. A limit meant for Redis's RAM could otherwise
+    delete most of what the disks hold."""
+    store, user, reply = connection.server.store, connection.state.account.name, _reply_when_changed(connection)
+    present = store.notifications.settings
+    wanted = replace(present, **changes)
+
+    def configure() -> None:
+        if wanted.evicts_any_key and store.admin.undo.versions().pruned_by_eviction():
+            _log.warning("CONFIG SET by user %s: buckets that evict get undo=0, which prunes their flushed keys", user)
+        store.notifications.configure(changes, reply)
 
     def on_sizes(sizes: ClusterSizes | None) -> None:
         if sizes is None:
-            _log.warning("user %s sets maxmemory to %s bytes, and the data's size is unknown", user, wanted.maxmemory)
-            return
-        used = sum([size for name, size in sizes.buckets.items() if is_in_database(name)], sizes.others)
-        if excess := describe_excess(wanted.maxmemory or 0, wanted.policy, used.keys, used.live_bytes):
-            _log.warning("CONFIG SET by user %s: %s", user, excess)
+            loss = "the size of the data is not known yet, so this limit may evict keys"
+        else:
+            used = sum([size for name, size in sizes.buckets.items() if is_in_database(name)], sizes.others)
+            loss = describe_excess(wanted.maxmemory or 0, wanted.policy, used.keys, used.live_bytes)
+        if loss:
+            reply(Failure("caller", f"nothing was changed: {loss}. To accept that, add `{EVICT_NOW} yes`"))
+        else:
+            configure()
 
-    if wanted.maxmemory:
+    if wanted.may_evict_more_than(present) and not may_evict:
         store.admin.cluster_sizes(on_sizes)
-    if wanted.evicts_any_key and store.admin.undo.versions().pruned_by_eviction():
-        _log.warning("CONFIG SET by user %s: buckets that evict get undo=0, which prunes their flushed keys", user)
+    else:
+        configure()
+
+
+def _parse_switch(name: str, word: str) -> bool:
+    if word.lower() not in _BOOLEANS_BY_WORD:
+        raise CallerError(f"{name} takes yes or no")
+    return _BOOLEANS_BY_WORD[word.lower()]
 
 
 def _extract_cluster_settings(changes: dict[str, str]) -> dict[str, object]:
@@ -298,9 +314,7 @@ def _extract_cluster_settings(changes: dict[str, str]) -> dict[str, object]:
             raise CallerError(f"Invalid event class character. Use 'A{ALL_EVENT_CLASSES}KE'; n and m are not supported")
         shared["events"] = "".join([letter for letter in ALL_EVENT_CLASSES + "KE" if letter in letters])
     if switch is not None:
-        if switch.lower() not in _BOOLEANS_BY_WORD:
-            raise CallerError(f"{_AS_REDIS} takes yes or no")
-        shared[_AS_REDIS] = _BOOLEANS_BY_WORD[switch.lower()]
+        shared[_AS_REDIS] = _parse_switch(_AS_REDIS, switch)
     if _MAXMEMORY in changes:
         shared["maxmemory"] = parse_size(_MAXMEMORY, changes.pop(_MAXMEMORY), REDIS_UNITS) or UNSET
     if _POLICY in changes:
