@@ -182,6 +182,7 @@ def test_every_client_follows_each_kind_of_fault_with_rights_to_only_its_bucket(
         "predis": ["php", CLIENTS / "predis.php"],
         "redis-py": python_command(REDIS_PY, CLIENTS / "redis_py.py"),
     }
+    (tmp_path / "password").touch(0o600)
     (tmp_path / "password").write_text(PASSWORD)
     rights = ["--write", "app", "--write", "spring", "--password-file", str(tmp_path / "password")]
     cluster.output("user", "set", "app", *rights, "--password", PASSWORD)

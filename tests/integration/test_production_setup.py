@@ -44,6 +44,7 @@ def hosts(tmp_path, authority):
         for host in hosts:
             host.wait_ready(workers=2)
         password_file = tmp_path / "password"
+        password_file.touch(0o600)
         password_file.write_text(USER_PASSWORD)
         rights = ("--write", "redis-db-1", "--read", "redis-db-2", "--password-file", str(password_file))
         hosts[0].cli("user", "set", "shop", *rights, "--ca", str(authority.path))

@@ -90,6 +90,7 @@ def test_a_setting_outlives_a_worker_but_not_a_reload(host):
 
 
 def test_only_its_user_or_an_admin_kills_a_script_of_another_worker(host, tmp_path):
+    (tmp_path / "password").touch(0o600)
     (tmp_path / "password").write_text("a-password-for-both")
     for user in ("ann", "bob"):
         host.cli("user", "set", user, "--write", "carts", "--password-file", str(tmp_path / "password"))

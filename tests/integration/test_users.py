@@ -123,6 +123,10 @@ def test_a_deleted_user_loses_access_on_every_node(guarded: Cluster) -> None:
 def test_passwords_can_be_read_from_files(guarded: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_text("too short\n")
+    file.chmod(0o644)
+    refused = guarded.cli("user", "set", "anna", "--admin", "--password-file", str(file), *OPERATOR_OPTIONS)
+    assert refused.returncode == 1 and b"chmod o-r" in refused.stderr
+    file.chmod(0o600)
     refused = guarded.cli("user", "set", "anna", "--admin", "--password-file", str(file), *OPERATOR_OPTIONS)
     assert refused.returncode == 1 and b"at least 12 characters" in refused.stderr
     file.write_text("long enough for me\n")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from urllib.parse import unquote
 
 from quorate.base.errors import CallerError
+from quorate.client.private_files import refuse_public_secret
 from quorate.client.wire.commands import seed_addresses
 from quorate.client.wire.credentials import credentials
 
@@ -105,6 +106,7 @@ def _tls_context(secure: bool, variables: dict[str, str]) -> SSLContext | None:
         if certificate:
             variable = "QUORATE_CERTIFICATE"
             context.load_cert_chain(certificate)
+            refuse_public_secret(certificate, "private key")
     except OSError as error:
         raise CallerError(f"{variable} must name a file in PEM format: {error}") from None
     return context

@@ -12,8 +12,9 @@ from cryptography import x509
 
 from quorate.base.errors import StartupError
 from quorate.base.plain_text import quote_shell_word
+from quorate.client.private_files import is_readable_by_all
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.directory.json_files import is_readable_by_all, raise_os_errors_as
+from quorate.server.directory.json_files import raise_os_errors_as
 
 EXPIRES_SOON_S: Final = 7 * 86_400
 """The node warns about a certificate that expires within this time."""

@@ -4,7 +4,7 @@ Every field has the same name in the file and, with dashes, on the command line.
 misspelled one would silently mean the default. The node's identity is in its data directory instead.
 
 A port that other machines can reach needs authentication: a password for clients, and a secret between nodes.
-`insecure` lifts this rule, and the node then logs a warning at every start.
+A public address also needs TLS. `insecure` lifts these rules, and the node then logs a warning at every start.
 """
 
 from __future__ import annotations
@@ -41,10 +41,11 @@ from quorate.base.limits import (
 )
 from quorate.base.plain_text import quote_shell_word
 from quorate.base.saved_text import decode_saved_text
+from quorate.client.private_files import is_readable_by_all
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.metadata.redis_settings import SENTINEL_NAME
-from quorate.server.addresses import is_loopback, is_wildcard, parse_address
-from quorate.server.directory.json_files import is_readable_by_all, reason
+from quorate.server.addresses import is_loopback, is_public, is_wildcard, parse_address
+from quorate.server.directory.json_files import reason
 
 EngineName = Literal["rocksdb", "memory"]
 
@@ -187,7 +188,7 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Least severe log lines to write: `debug`, `info`, `warning` or `error`."""
     insecure: bool = False
-    """Allow other machines to connect although there is no password or no secret."""
+    """Allow other machines to connect although there is no password, no secret, or no TLS at a public address."""
 
 
 def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfiguration:
@@ -240,6 +241,18 @@ def check_exposure(listen: Mapping[str, str], password: str, secret: bytes, inse
         f"refusing to listen on {', '.join(exposed)} without {lacking}: anyone who reaches it could read and change "
         f"all data. Configure {lacking}, listen on 127.0.0.1, or add --insecure"
     )
+
+
+def refuse_public_clear_text(listen: Mapping[str, str], configuration: NodeConfiguration) -> None:
+    """Raise `StartupError` if clients would send passwords to a public address without TLS."""
+    addresses = [address for what, address in listen.items() if what != "peer"]
+    addresses += filter(None, (configuration.client_advertise, configuration.http_advertise))
+    public = [address for address in addresses if is_public(parse_address(address)[0])]
+    if public and not (configuration.tls_certificate or configuration.insecure):
+        raise StartupError(
+            f"refusing to serve clients at the public address {public[0]} without TLS: their passwords and data could "
+            "be read on the way. Set tls_certificate and tls_key, use a private address, or add --insecure"
+        )
 
 
 def clear_text_warning(listen: Mapping[str, str], tls: bool, optional: bool) -> str | None:
@@ -303,7 +316,7 @@ def check_grace(grace_s: int) -> None:
 def _read_toml(path: Path) -> dict[str, Any]:
     try:
         with path.open("rb") as file:
-            text, is_public = decode_saved_text(file.read()), is_readable_by_all(file.fileno())
+            text, is_exposed = decode_saved_text(file.read()), is_readable_by_all(file.fileno())
         settings = tomllib.loads(text)
     except OSError as error:
         raise StartupError(f"cannot read configuration {path}: {reason(error)}") from None
@@ -314,7 +327,7 @@ def _read_toml(path: Path) -> dict[str, Any]:
             f"configuration {path} is not valid TOML: {error}. Look there for text without straight quotes, True or "
             "False with a capital, or a no-break space"
         ) from None
-    if is_public and (secrets := [name for name in ("secret", "password") if settings.get(name)]):
+    if is_exposed and (secrets := [name for name in ("secret", "password") if settings.get(name)]):
         raise StartupError(
             f"all users of this machine can read the {' and the '.join(secrets)} in {path}. Let only the node's user "
             f"or group read the file, and run `chmod o-r {quote_shell_word(str(path))}`. Or use QUORATE_SECRET and "

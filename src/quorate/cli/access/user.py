@@ -20,6 +20,7 @@ from quorate.base.saved_text import decode_saved_text
 from quorate.cli.common.options import LocalPath, stack_decorators
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document, show_message
+from quorate.client.private_files import refuse_public_secret
 from quorate.interface.calls.access import DeleteUser, ListUsers, SetUser, ShowAccessKey, UserRights
 from quorate.metadata.users import SALT_BYTES, UserChange, check_password, hash_generated_password, hash_with_scrypt
 from quorate.server.directory.json_files import reason
@@ -196,6 +197,7 @@ def _read_new_password(name: str, file: Path | None, ask: bool) -> str:
             cause = reason(error) if isinstance(error, OSError) else error
             # The error omits the file name, because the user may have passed the password itself by mistake.
             raise CallerError(f"cannot read --password-file: {cause}") from None
+        refuse_public_secret(file, "password")
     else:
         chosen = os.environ.get(NEW_PASSWORD_VARIABLE, "")
         if not chosen:

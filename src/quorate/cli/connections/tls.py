@@ -15,6 +15,7 @@ import click
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.common.options import LocalPath, stack_decorators
+from quorate.client.private_files import refuse_public_secret
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.
@@ -69,6 +70,7 @@ def client_context(
     if certificate is not None:
         try:
             context.load_cert_chain(certificate, key)
+            refuse_public_secret(key or certificate, "private key")
         except (ssl.SSLError, OSError) as error:
             raise CallerError(
                 f"{option}certificate {certificate} must hold a certificate and its key: {error}"

@@ -22,8 +22,9 @@ from quorate.base.plain_text import quote_shell_word
 from quorate.base.saved_text import decode_saved_text
 from quorate.cli.common.options import LocalPath, json_option
 from quorate.cli.output.tables import show_document, show_message
+from quorate.client.private_files import is_readable_by_all
 from quorate.server.backups.encryption import KEY_BYTES, BackupKey
-from quorate.server.directory.json_files import is_readable_by_all, raise_os_errors_as
+from quorate.server.directory.json_files import raise_os_errors_as
 
 _FILE_BYTES_MAX: Final = MIB
 _KEY_PATTERN: Final = re.compile(r"[0-9a-fA-F]{64}")

@@ -45,6 +45,7 @@ from quorate.server.configuration import (
     check_exposure,
     clear_text_warning,
     decode_secret,
+    refuse_public_clear_text,
 )
 from quorate.server.directory.data_directory import REUSE_ADVICE, DataDirectory, Identity, new_id, read_retirement
 from quorate.server.settings.own_addresses import client_listen_for
@@ -118,6 +119,7 @@ def determine_identity(
     warnings = _address_warnings(member, own)
     reachable = with_shared_addresses(configuration, listen)
     exposed = check_exposure(reachable, cluster.password, decode_secret(cluster.secret), configuration.insecure)
+    refuse_public_clear_text(reachable, configuration)
     clear_text = clear_text_warning(reachable, bool(configuration.tls_certificate), configuration.tls_optional)
     warnings += filter(None, (exposed, clear_text))
     return StartupIdentity(
@@ -284,6 +286,7 @@ def addresses_of_new_node(configuration: NodeConfiguration, password: str) -> tu
     if not configuration.http_listen:
         listen["http"] = http_default(listen["client"])
     check_exposure(with_shared_addresses(configuration, listen), password, b"there is one", configuration.insecure)
+    refuse_public_clear_text(with_shared_addresses(configuration, listen), configuration)
     told = {
         what: check_advertised(text, getattr(configuration, f"{what}_advertise"), what) for what, text in listen.items()
     }

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import errno
 import json
-import os
-import stat
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -97,10 +95,3 @@ def raise_os_errors_as(kind: type[QuorateError], what: str, advice: str = "") ->
 def _compute_checksum(document: Mapping[str, Any]) -> str:
     rest = {name: value for name, value in document.items() if name != _CHECKSUM_FIELD}
     return xxh3_64_hexdigest(json.dumps(rest, sort_keys=True, separators=(",", ":")).encode())
-
-
-def is_readable_by_all(descriptor: int) -> bool:
-    """True if every user may read the open file. Its group does not count, because that is how a service gets a file of
-    root. Pipes and Windows have no such modes."""
-    mode = os.fstat(descriptor).st_mode
-    return os.name == "posix" and stat.S_ISREG(mode) and bool(mode & stat.S_IROTH)

@@ -14,9 +14,16 @@ from msgspec.structs import replace
 
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tls import PeerTls
-from quorate.base.errors import StartupError
+from quorate.base.errors import CallerError, StartupError
 from quorate.base.tasks import Tasks
-from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
+from quorate.cli.connections.tls import client_context
+from quorate.client.options import connection_options
+from quorate.server.configuration import (
+    NodeConfiguration,
+    check_configuration,
+    clear_text_warning,
+    refuse_public_clear_text,
+)
 from quorate.server.network import certificates
 from quorate.server.network.certificates import ClientTls, PeerCertificate, read_certificate
 from quorate.server.settings.reloading import ConfigurationReloader
@@ -187,3 +194,30 @@ def test_optional_tls_together_with_a_client_ca_gives_a_warning(
     ClientTls(first).follow_settings(reloading, MagicMock(), MagicMock())
     reloading.reload()
     assert sum(one.levelno == logging.WARNING and "tls_client_ca" in one.message for one in caplog.records) == 1
+
+
+def test_a_clients_key_that_all_users_can_read_is_refused(
+    configuration: NodeConfiguration, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = Path(configuration.tls_certificate)
+    monkeypatch.setenv("QUORATE_CERTIFICATE", str(path))
+    for load in (lambda: client_context(None, path), lambda: connection_options(None, None, None, None)[2]):
+        path.chmod(0o644)
+        with pytest.raises(CallerError, match="chmod o-r"):
+            load()
+        path.chmod(0o640)
+        assert load() is not None
+
+
+def test_a_public_address_for_clients_needs_tls() -> None:
+    private = {"client": "10.0.0.1:7401", "http": "[fd00::1]:7501", "shared client": "h1:7400", "peer": "1.2.3.4:7601"}
+    refuse_public_clear_text(private, NodeConfiguration())
+    public = {**private, "http": "1.2.3.4:7501"}
+    for listen, configuration in (
+        (public, NodeConfiguration()),
+        (private, NodeConfiguration(client_advertise="1.2.3.4:1")),
+    ):
+        with pytest.raises(StartupError, match="tls_certificate"):
+            refuse_public_clear_text(listen, configuration)
+        refuse_public_clear_text(listen, replace(configuration, tls_certificate="node.pem"))
+        refuse_public_clear_text(listen, replace(configuration, insecure=True))
