@@ -81,8 +81,8 @@ _REQUESTS: Final = (
      f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}. Also limits `MSET` and pops."),
     ("Replies of such a transaction", _size(limits.TRANSACTION_REPLIES_BYTES_MAX), ""),
     ("Keys of an atomic `DEL` or read", f"{limits.ISOLATED_KEYS_MAX:,}",
-     f"With more, they go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, contention can have the same "
-     "effect, and can refuse an `MSET`."),
+     f"With more, they go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, contention can refuse "
+     "them, or an `MSET`."),
     ("Attempts of a contended transaction or script",
      f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}",
      "Per round. A Redis command gets further rounds for as long as it may wait at a busy node."),

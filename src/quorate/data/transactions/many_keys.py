@@ -4,10 +4,9 @@ At a leader they simply use their keys. The rest of this module serves keys of s
 They hold no values that the command does not return, and overwriting does not conflict with other writes.
 
 A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It would hold locks for longer than other writers wait.
-So it avoids locking its keys, and may lose every race. An MSET is then refused, and so is one that exceeds
-`transaction_keys_max`. It cannot fall back, because two MSETs that ran key by key could both succeed and leave a mix of
-their values. A read or DEL instead falls back to running key by key, as it does beyond `ISOLATED_KEYS_MAX`, because
-programs rely on these commands at any size.
+So it first avoids locking its keys. An MSET that loses every race is refused, and so is one that exceeds
+`transaction_keys_max`. A read or DEL locks its keys as a last resort. Beyond `ISOLATED_KEYS_MAX` it runs key by key,
+because caches are read and cleared with these commands at any size.
 
 Always-writable keys have no transactions, and use `multi_puts` instead. If such a command fails after its first write,
 its outcome is unknown.
@@ -58,7 +57,7 @@ _REREADS_MAX: Final = 3
 _SCATTERED_KEYS_MIN: Final = 16
 """If a large read keeps finding this many new changed keys, its next check would hardly find none."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
-"""If a DEL of very many keys is still losing races after this time, it deletes the keys one by one instead."""
+"""If a DEL of very many keys is still losing races after this time, it locks its keys."""
 _LARGE_RETRY_MS: Final = 200
 """How long a large write observes its keys, to find those that other clients are writing. It is also the write's
 longest pause between attempts."""
@@ -117,16 +116,17 @@ async def _read_in_transaction(session: Session, keys: Sequence[Key], take: OnKe
 
         if _is_large(keys):  # A large read gets here as its last resort, and locks all its keys.
             attempts.take_ticket()
+            attempts.is_firm = True  # Otherwise waiting writes would keep breaking the locks.
         await (for_each(inner, keys, read) if attempts.has_ticket else get_each(inner, keys, note))
-        return _is_large(keys) or await attempts.are_unchanged(seen) or None
+        return await attempts.are_unchanged(seen) or None
 
     await _retry_until_done(session, keys, Need.READ, attempt)
 
 
 async def _read_many_keys(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
     """Read many keys consistently. The keys that keep changing are read in one transaction. The others are read before
-    and after that transaction, and must be unchanged. If writes keep moving to other keys, the read does not chase
-    them, and counts as key by key."""
+    and after that transaction, and must be unchanged. If writes keep moving to other keys, all are read in one
+    transaction."""
     seen: dict[Key, Context] = {}
     await _find_changed_keys(session, keys, seen, take)
     busy: dict[Key, None] = {}
@@ -134,13 +134,13 @@ async def _read_many_keys(session: Session, keys: Sequence[Key], take: OnKeyRead
         if busy:
             await _read_in_transaction(session, list(busy), take)
         changed = await _find_changed_keys(session, [key for key in keys if key not in busy], seen, take)
+        if not changed:
+            return
         is_scattered = bool(busy) and len(changed) >= max(_SCATTERED_KEYS_MIN, len(busy) // 2)
-        if not changed or (is_scattered and not _is_large(changed)):
-            return
         busy.update(changed)
-        if _is_large(busy):
-            await _read_in_transaction(session, keys, take)
-            return
+        if is_scattered or _is_large(busy):
+            break
+    await _read_in_transaction(session, keys, take)
 
 
 async def _find_changed_keys(
@@ -184,6 +184,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
             return existed
         if existed.kind != "overloaded":
             raise Failed(existed)
+        return await atomically(session, keys, lambda inside: write_all(inside, writes))
     require_accepted(session.store, writes)
     return sum(await _write_each(session, writes))
 

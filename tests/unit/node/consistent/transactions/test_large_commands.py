@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import cycle
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from quorate.base import limits
 from quorate.base.failure import Failure
+from quorate.data.transactions import many_keys
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, Commit, Prepare
@@ -108,6 +110,45 @@ def test_an_mset_that_loses_every_race_writes_nothing_and_leaves_its_keys_deleta
     assert b"new" not in client.call("MGET", *KEYS)
     assert client.call("DEL", *KEYS) == len(KEYS)
     assert client.call("EXISTS", *KEYS) == 0
+
+
+@pytest.mark.extended
+def test_a_large_read_is_a_consistent_snapshot_although_writes_keep_moving(cluster: TransactionCluster) -> None:
+    keys = TOO_MANY_KEYS[:-1]
+    reader, writer = cluster.client(1), cluster.client(2)
+    writer.call(*mset_command("0", keys))
+    moves = cycle(zip(keys, reversed(keys), strict=True))
+    for _ in range(3):
+        reader.send(["MGET", *keys])
+        while not reader.has_reply():
+            source, target = next(moves)
+            assert list(map(type, writer.multi([["DECR", source], ["INCR", target]]))) == [int, int]
+        assert sum(map(int, reader.reply())) == 0
+
+
+@pytest.mark.extended
+def test_a_large_delete_that_keeps_losing_races_is_still_atomic(
+    cluster: TransactionCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(many_keys, "_LARGE_DELETE_MS", 1)
+    client, reader = cluster.client(1), cluster.client(2)
+    client.call(*mset_command("old"))
+    cluster.use_intents(1)
+    put, steps = cluster.nodes[1].put, []
+
+    def send(request: PutRequest, reply: Any) -> None:
+        if type(request.step) is not Commit:
+            put(request, reply)
+            return
+        steps.append(request)
+        if len(steps) == 1:
+            put(PutRequest(request.bucket, request.key, b"other"), lambda _: put(request, reply))
+
+    cluster.send_steps_by(1, send)
+    client.send(["DEL", *KEYS])
+    cluster.run_until(lambda: len(steps) > 1)
+    cluster.kill(1)
+    assert reader.call("EXISTS", *KEYS) == len(KEYS)
 
 
 def test_a_transaction_step_that_a_busy_node_refuses_is_retried(cluster: TransactionCluster) -> None:
