@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.bulk_client import BucketSink
+from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.main import run
 from tests.support.clusters.table_cluster import definition, index, item
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
@@ -111,3 +113,24 @@ def test_invalid_json_that_an_earlier_release_has_stored_survives_export_and_imp
     command("import", "broken-imported", tmp_path / "rows")
     command("bucket", "load", "broken-loaded", tmp_path / "rows")
     assert [shared_cluster.output("get", name, "k") for name in ("broken-imported", "broken-loaded")] == [b"{"] * 2
+
+
+@pytest.mark.parametrize("words", [["import"], ["bucket", "load"]], ids="-".join)
+@pytest.mark.parametrize("skew_s", [7_200, -7_200])
+def test_a_wrong_clock_of_the_command_neither_drops_nor_revives_keys(
+    shared_cluster, command, tmp_path, monkeypatch, words, skew_s
+):
+    bucket, real_time = f"skewed-{words[0]}{skew_s}", time.time
+    now_ms = int(real_time() * 1000)
+    values = {
+        b"live": Value(b"v", "", now_ms + 600_000),
+        b"set": Value(b'["a"]', "application/vnd.quorate.set+json", now_ms + 600_000),
+        b"by-bucket": Value(b"v", "", now_ms + 600_000, by_bucket=True),
+        b"expired": Value(b"v", "", now_ms - 600_000, by_bucket=True),
+    }
+    (tmp_path / "rows").write_bytes(b"".join(write_line(key, [value]) for key, value in values.items()))
+    command("bucket", "set", bucket, "ttl=1h")
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: real_time() + skew_s)
+        command(*words, bucket, tmp_path / "rows")
+    assert sorted(shared_cluster.output("keys", bucket).split()) == [b"by-bucket", b"live", b"set"]

@@ -16,7 +16,7 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.cli.common import retry
 from quorate.cli.common.retry import RetryWindow
-from quorate.cli.import_export import importer
+from quorate.cli.import_export import bulk_client
 from quorate.cli.import_export.bulk_client import BucketSource
 from quorate.cli.import_export.export_format import Value, read_line, write_line
 from quorate.cli.import_export.exporter import Exporter, lines_in_parts
@@ -252,6 +252,9 @@ class OutOfOrderSink:
         self._turns = 200
         self._refused = refused
 
+    def now_ms(self) -> float:
+        return 0.0
+
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         self._turns -= 1
         for _ in range(self._turns):
@@ -331,7 +334,7 @@ def test_a_resumed_import_rejects_a_row_that_it_may_already_have_stored(
 ) -> None:
     cluster = SmallCluster(defaults=BucketProperties(conflicts=cast(Any, conflicts), strict=conflicts == "none"))
     cluster.world.run(3_000)
-    monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
+    monkeypatch.setattr(bulk_client, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
     with pytest.raises(Killed):
         import_rows(tmp_path, Calls(cluster, last=1))
     for operation in range(1, 100):  # Writes marked as retries push the row's id out of the record.
@@ -367,7 +370,7 @@ def test_a_resumed_import_keeps_later_writes_of_collections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
+    monkeypatch.setattr(bulk_client, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
     with pytest.raises(Killed):
         import_hashes(tmp_path, Calls(cluster, last=5))
     cluster.call(1, "HINCRBY b:changed f 5; DEL b:deleted")
@@ -388,7 +391,7 @@ def test_a_resumed_import_keeps_later_writes_to_a_partly_imported_collection(
     tmp_path, monkeypatch, conflicts, later, wanted, rejected
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
+    monkeypatch.setattr(bulk_client, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
     with pytest.raises(Killed):
         import_hashes(tmp_path, Calls(cluster, last=6))
     cluster.call(1, later)

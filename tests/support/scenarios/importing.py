@@ -13,7 +13,7 @@ import pytest
 
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import reply_error
-from quorate.cli.import_export import importer
+from quorate.cli.import_export import bulk_client, importer
 from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.exporter import Exporter
@@ -60,6 +60,7 @@ class Calls:
 def access_with(calls: Calls) -> ClusterAccess:
     access = ClusterAccess.__new__(ClusterAccess)
     access.calls = cast(AsyncCalls, calls)
+    access._clock_offset_ms = 0.0
     return access
 
 
@@ -83,7 +84,7 @@ def import_cluster(patch: pytest.MonkeyPatch, conflicts: str, target_ttl: int = 
     """Return a cluster for copying the bucket `b` to `c`. The importer gets the nodes' clock."""
     cluster = RedisCluster(f"conflicts={conflicts}", "ttl=100")
     execute(cluster, f"KV.BUCKET c conflicts={conflicts} ttl={target_ttl}; wait 1000; PING")
-    patch.setattr(importer, "time", SimpleNamespace(time=lambda: wall_ms(cluster) / 1000))
+    patch.setattr(bulk_client, "time", SimpleNamespace(time=lambda: wall_ms(cluster) / 1000))
     return cluster
 
 

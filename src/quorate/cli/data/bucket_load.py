@@ -221,7 +221,7 @@ class _BucketLoader:
 
     async def _is_stored(self, row: Row) -> bool:
         found = await self.patience.call(partial(self.sink.values, row.key))
-        now_ms = time.time() * 1000
+        now_ms = self.sink.now_ms()
         live = [value for value in row.values if not value.expires_ms or value.expires_ms > now_ms]
         # One matching sibling is enough, because some buckets keep only one. A collection only has to exist, because
         # the cluster may encode it differently.
@@ -252,6 +252,7 @@ class BlockLoader:
 
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int, patience: RetryWindow) -> None:
         self._calls = access.calls
+        self._now_ms = access.now_ms
         self._bucket = bucket
         self._staged_epoch = staged
         self._retry_window = patience
@@ -266,7 +267,7 @@ class BlockLoader:
         """Store the eligible rows of `batch` in blocks, and return the other rows. Raises `QuorateError`."""
         if not self._stores_in_blocks:
             return batch
-        rows, now_ms = [row for row in batch if isinstance(row, Row)], time.time() * 1000
+        rows, now_ms = [row for row in batch if isinstance(row, Row)], self._now_ms()
         self._single_put_keys.update([row.key for row in rows if not _fits_in_block(row, now_ms)])
         last = {row.key: row for row in rows if row.key not in self._single_put_keys}
         if not all(await asyncio.gather(*map(self._store_block, self._split_into_blocks(list(last.values()))))):
@@ -277,7 +278,7 @@ class BlockLoader:
 
     async def unconfirmed_rows(self, rows: list[Row]) -> list[Row]:
         """Read `rows` back in blocks, and return those that must be checked one by one. Raises `QuorateError`."""
-        now_ms = time.time() * 1000
+        now_ms = self._now_ms()
         plain = [row for row in rows if self._checks_in_blocks and _fits_in_block(row, now_ms)]
         found = await asyncio.gather(*map(self._verify_block, self._split_into_blocks(plain)))
         confirmed = {row.line for block in found for row in block}

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import time
 from dataclasses import dataclass
 from typing import Any
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.base.keyspace import canonical_name, slot_of_name
-from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.limits import CLOCK_TOLERANCE_MS, LIST_PAGE_KEYS_MAX
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.connections.link import reply_error
 from quorate.cli.connections.tls import tls_context
@@ -16,7 +17,7 @@ from quorate.cli.import_export.export_format import Value, read_value
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import PASSWORD_ADVICE, TLS_ADVICE, Command, Safety, encode
+from quorate.client.wire.protocol import NO_SLOT, PASSWORD_ADVICE, TLS_ADVICE, Command, Safety, encode
 from quorate.data.typed.json_check import json_error
 from quorate.metadata.table_names import BUCKET_PREFIX
 
@@ -40,6 +41,7 @@ class ClusterAccess:
         self._node = node
         self.password = password
         self.calls = AsyncCalls(commands.seed_addresses(node), password, timeout_ms, tls_context(), region)
+        self._clock_offset_ms = 0.0
 
     async def __aenter__(self) -> ClusterAccess:
         try:
@@ -50,10 +52,29 @@ class ClusterAccess:
                 if advice in str(error):
                     raise CallerError(str(reply_error(reply))) from None
             raise
+        try:
+            await self._compare_clocks()
+        except BaseException:
+            await self.calls.close()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.calls.close()
+
+    async def _compare_clocks(self) -> None:
+        sent_ms = time.time() * 1000
+        command = Command("TIME", encode(b"TIME"), list, Safety.READ, NO_SLOT)
+        seconds, microseconds = await self.calls.execute(command, b"", None)
+        cluster_ms = int(seconds) * 1000 + int(microseconds) / 1000
+        replied_ms = time.time() * 1000
+        # A clock that is about right is kept, so that a resumed import measures time as its first run did.
+        if not sent_ms - CLOCK_TOLERANCE_MS <= cluster_ms <= replied_ms + CLOCK_TOLERANCE_MS:
+            self._clock_offset_ms = cluster_ms - replied_ms
+
+    def now_ms(self) -> float:
+        """Return the cluster's time, by which values expire. This machine's clock may be wrong."""
+        return time.time() * 1000 + self._clock_offset_ms
 
     def bucket(self, name: bytes) -> Bucket:
         return Bucket(self.calls, name, None)
@@ -121,6 +142,7 @@ class BucketSink:
         self._staged_epoch = staged
         self._calls = access.calls
         self._bucket = bucket
+        self.now_ms = access.now_ms
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """Store `value`, and return the new context. It replaces what `context` covers, or everything if that is None.

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -95,7 +94,7 @@ class Importer:
         try:
             while batch := self._next_batch(rows):
                 if progress.line >= progress.sent_line:
-                    progress.sent_ms = int(time.time() * 1000)
+                    progress.sent_ms = int(self.sink.now_ms())
                 progress.sent_line = max(progress.sent_line, self.rows.line)
                 self.journal.save()
                 timed = await self._with_bucket_ttl(batch)
@@ -140,7 +139,7 @@ class Importer:
         if not self._ttl_ms:
             self.lacks_ttl |= any(one.by_bucket for row in batch if isinstance(row, Row) for one in row.values)
             return batch
-        times = self._ttl_ms, self.journal.progress.sent_ms, int(time.time() * 1000)
+        times = self._ttl_ms, self.journal.progress.sent_ms, int(self.sink.now_ms())
         return [
             replace(row, values=with_new_bucket_ttl(row.values, *times)) if isinstance(row, Row) else row
             for row in batch
@@ -220,7 +219,7 @@ class Importer:
 
     async def _put_part(self, row: Row, first: FirstPart) -> str:
         value = replace(row.values[0], expires_ms=first.expires_ms)
-        if first.expires_ms and first.expires_ms <= time.time() * 1000:
+        if first.expires_ms and first.expires_ms <= self.sink.now_ms():
             # The file's expiry has passed, but a client may have extended the TTL since the import stored the first
             # part. So check whether the key still exists.
             if first.expires_ms <= first.sent_ms or await self._is_absent(row.key):
@@ -247,7 +246,7 @@ class Importer:
         return after
 
     async def _put_row(self, row: Row) -> None:
-        now_ms, progress = time.time() * 1000, self.journal.progress
+        now_ms, progress = self.sink.now_ms(), self.journal.progress
         context = "" if len(row.values) > 1 else None
         may_have_ended = False
         for index, value in enumerate(row.values):
@@ -259,7 +258,7 @@ class Importer:
             if context is not None:
                 context = context_timed_after(after)
             if value.expires_ms is None and self._ttl_ms:
-                may_have_ended = time.time() * 1000 >= progress.sent_ms + self._ttl_ms
+                may_have_ended = self.sink.now_ms() >= progress.sent_ms + self._ttl_ms
 
     async def _is_absent(self, key: bytes) -> bool:
         return not await self.patience.call(partial(self.sink.exists, key))
@@ -271,7 +270,7 @@ class Importer:
 
         async def attempt() -> str | None:
             nonlocal sent_ms
-            now_ms = time.time() * 1000
+            now_ms = self.sink.now_ms()
             age_ms = max(1.0, now_ms - sent_ms) if sent_ms else 0
             try:
                 return await self.sink.put(row.key, value, operation, context, age_ms)

@@ -28,7 +28,7 @@ class BulkLoad:
     def __init__(self, cluster: MembershipCluster) -> None:
         self.cluster = cluster
         self.staged_epoch = admin_document(run_load_step(cluster, "stage"))["staged"]
-        access: Any = SimpleNamespace(calls=self)
+        access: Any = SimpleNamespace(calls=self, now_ms=cluster.ports[1].wall_ms)
         self.blocks = BlockLoader(access, b"b", self.staged_epoch, RetryWindow())
 
     async def execute(self, sent: Command, bucket: bytes, timeout_ms: None) -> bytes:

@@ -42,6 +42,9 @@ class FakeSink:
         self.most_in_flight = 0
         self._puts_in_flight = 0
 
+    def now_ms(self) -> float:
+        return time.time() * 1000
+
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         self.put_count += 1
         fault = self.fault_by_put_number.get(self.put_count)

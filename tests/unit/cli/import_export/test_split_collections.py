@@ -6,7 +6,6 @@ import asyncio
 import io
 import random
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -14,13 +13,13 @@ from quorate.base.errors import OutcomeUnknown
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import reply_error
-from quorate.cli.import_export.bulk_client import BucketSink
 from quorate.cli.import_export.export_format import read_value, write_line
 from quorate.cli.import_export.importer import Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import open_rows
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.support.protocols.resp_session import Session
+from tests.support.scenarios.importing import sink_of
 
 VALUE_SIZE_LIMIT = 16 * 1024
 SET_CONTENT_TYPE = "application/vnd.quorate.set+json"
@@ -73,7 +72,7 @@ def export_and_import(tmp_path, kind, members, lost=-1, consumers=("ann",)):
     ((data, content_type, *_),) = client.call("KV.GET", "b:k")[1]
     rows = open_rows(Path("f"), io.BytesIO(write_line(b"copy", [read_value(data, content_type, 0)])), None)
     journal = Journal.open(tmp_path / "journal", tmp_path / "rejects", Progress("b", None, "", 0, 0))
-    sink = BucketSink(SimpleNamespace(calls=SimulatedCalls(cluster, lost)), b"b")
+    sink = sink_of(SimulatedCalls(cluster, lost))
     asyncio.run(Importer(rows, sink, journal, RetryWindow()).run())
     assert not journal.progress.rejected, journal.rejects_path.read_text()
     return data, client.call("KV.GET", "b:copy")[1][0][0]
