@@ -6,7 +6,6 @@ import asyncio
 from functools import partial
 
 import pytest
-from quorate.server.runtime.peer_waits import awaited_peers, wait_for_peers
 
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import ForwardGet, HintedRead, Read
@@ -14,6 +13,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.interface.membership import Leave
 from quorate.interface.store import Admin, KeysPage, KeysRequest
+from quorate.server.runtime.peer_waits import awaited_peers, wait_for_peers
 from tests.support.clusters.bootstrap_cluster import KEYS, filled, set_bucket, until_filled
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import EU, US, Regions

@@ -33,7 +33,7 @@ from quorate.node.common.ring.voter_recovery import VoterRecovery
 from quorate.node.consistent.transactions.emptied_check import EmptiedCheck
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.node.queries.listing.scanner import Scanner
-from quorate.node.upkeep.buckets.conversion import Conversion
+from quorate.node.upkeep.buckets.conversion import Conversion, FinishTransactions
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.replica.disk_space import DiskWatch
 
@@ -55,6 +55,7 @@ class RingService(Component):
         probes: Probes,
         *,
         undrained: Callable[[], list[tuple[int, ...]]],
+        finish_transactions: FinishTransactions,
         has_strays: Callable[[], bool],
         on_member_connected: Callable[[int], None],
     ) -> None:
@@ -78,7 +79,7 @@ class RingService(Component):
         gossip = GossipRounds(node.ports, node.rings, own, software, lacks_writes, node.peers.clocks.on_time)
         self.gossip = gossip
         self.plan_bootstrap = PlanBootstrap(node, self._on_bootstrapped)
-        self.conversion = Conversion(node, self.plan_bootstrap, decisions)
+        self.conversion = Conversion(node, self.plan_bootstrap, decisions, finish_transactions)
         self.plan_driver = driver = PlanDriver(
             node, decisions, gossip, self.plan_bootstrap, undrained, self.conversion.may_wait_for
         )

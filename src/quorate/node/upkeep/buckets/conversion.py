@@ -77,6 +77,9 @@ POSTPONEMENTS_MAX: Final = 8
 """How often a partition is put back, because a peer is reading it or a tree is being rebuilt."""
 COPIES_IN_FLIGHT_MAX: Final = 32
 
+FinishTransactions = Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
+"""Finishes the open transactions on a key (`TransactionRecovery.finish`)."""
+
 
 class _PlanEnded(Exception):
     """Ends the pass over a bucket's records, because the conversion is over or the node has stopped."""
@@ -89,7 +92,13 @@ class _CopiesOutdated(Exception):
 class Conversion(Component):
     """Sends this node's records of a converting bucket to their replicas, and rewrites them for the new mode."""
 
-    def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap, decisions: RingDecisions) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        plan_bootstrap: PlanBootstrap,
+        decisions: RingDecisions,
+        finish_transactions: FinishTransactions,
+    ) -> None:
         super().__init__(node)
         self._decisions = decisions
         self._streamer = RangeStreamer(node.parts)
@@ -98,8 +107,7 @@ class Conversion(Component):
         """Identifies the running conversion by the ring that began it. The pass over the records stops when this value
         changes.
         """
-        self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
-        """Finishes the open transactions on a key. The node sets this to `TransactionRecovery.finish`."""
+        self._finish_transactions = finish_transactions
         self._records_read = 0
         self._partitions = ConvertedPartitions(node)
         self._large_count = 0
@@ -464,7 +472,7 @@ class Conversion(Component):
         if pending_in(copy.body) is not None:
             body = await self._read_one_replica(copy.key, version)
         if body is not None and (pending := pending_in(body)) is not None:
-            await self.finish_transactions(copy.key, pending)
+            await self._finish_transactions(copy.key, pending)
             body = await self._read_one_replica(copy.key, version)
         return None if body is None or pending_in(body) is not None else body
 
