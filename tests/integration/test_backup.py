@@ -154,7 +154,7 @@ def test_several_backups_can_share_one_folder(make_cluster: MakeCluster, tmp_pat
     assert done.returncode == 1 and b"n1: its part is missing" in done.stdout
     done = other.cli("restore", str(folder), "--merge")
     assert done.returncode == 1 and b"--incomplete" in done.stderr
-    assert other.cli("restore", str(folder), "--merge", "--incomplete").returncode == 0
+    assert other.cli("restore", str(folder), "--merge", "--incomplete").returncode == 9
 
 
 def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeCluster, tmp_path: Path) -> None:

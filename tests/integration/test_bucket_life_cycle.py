@@ -68,7 +68,7 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
         link.command("KV.SWAP", "ROLLBACK", "p")
         link.command("SET", "later:a", "1")
         assert key_counts_by_bucket(cluster) == {"later": 1, "p": 1}
-        assert run_cli_json(cluster, "restore", tmp_path / "backups", "--merge")["left_out"] == 4
+        assert cluster.document("restore", str(tmp_path / "backups"), "--merge", code=9)["left_out"] == 4
         assert (prices(), link.command("GET", "shop:a")) == ([None, None, 2], None)
         assert run_cli_json(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 4
         assert (link.command("HLEN", "shop:large"), link.command("HGET", "shop:large", 77)) == (6_000, b"v" * 50)

@@ -3,60 +3,22 @@
 from __future__ import annotations
 
 import io
-import time
-from contextlib import redirect_stdout
 
 import pytest
 
 from quorate.cli.connections.link import Link
-from quorate.cli.main import run
-from quorate.cli.recovery import key_restore
+from quorate.cli.recovery.keys import key_restore
+from tests.integration.restoring import KINDS, LARGE, Operator, moment
 from tests.support.processes.boto_clients import BOTO_SESSION, STREAM_OPTIONS, connection_options
 
 pytestmark = pytest.mark.integration
 
-KINDS = ["siblings", pytest.param("lww", marks=pytest.mark.slow), "none"]
-LARGE = " ".join(f"{number} m{number}" for number in range(5_000))
-
-
-class Operator:
-    def __init__(self, cluster, folder, link):
-        self.cluster = cluster
-        self.folder = str(folder)
-        self.link = link
-
-    def send(self, bucket, *commands):
-        """Run commands whose first argument is a key of `bucket`."""
-        return [self.link.command(verb, f"{bucket}:{key}", *rest) for verb, key, *rest in map(str.split, commands)]
-
-    def contents(self, bucket):
-        return sorted(self.cluster.output("export", bucket, "--allow-empty").splitlines())
-
-    def back_up(self):
-        self.cluster.output("backup", self.folder)
-
-    def restore(self, *options, code=0):
-        done = self.cluster.cli("restore", self.folder, *options)
-        assert done.returncode == code, done.stderr.decode()
-        return done.stderr.decode()
-
-    def run_here(self, *arguments):
-        with redirect_stdout(io.StringIO()):
-            return run([*arguments, "--node", self.cluster.address()])
-
 
 @pytest.fixture
-def operator(shared_cluster, tmp_path):
+def operator(shared_cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # The keys that a restore leaves are listed here.
     with Link(shared_cluster.address()) as link:
         yield Operator(shared_cluster, tmp_path / "backups", link)
-
-
-def moment():
-    """Return a time that shares its millisecond with no write."""
-    time.sleep(0.002)
-    now = time.time()
-    time.sleep(0.002)
-    return str(now)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -120,7 +82,7 @@ def test_a_write_between_the_plan_and_the_restore_stays(operator, kind, monkeypa
     monkeypatch.setattr(
         key_restore, "warn_and_confirm", lambda *_: operator.send(bucket, "DEL a", "SET b 1", "SET c 2")
     )
-    assert operator.run_here("restore", operator.folder, "--bucket", bucket, "--written-between", start, moment()) == 0
+    assert operator.run_here("restore", operator.folder, "--bucket", bucket, "--written-between", start, moment()) == 9
     assert operator.send(bucket, "GET a", "GET b", "GET c", "GET d") == [None, b"1", b"2", b"good"]
 
 
@@ -133,7 +95,7 @@ def test_a_key_that_got_a_short_ttl_is_restored_or_reported(operator, kind):
     operator.back_up()
     options = "--bucket", bucket, "--written-between", moment()
     operator.send(bucket, "SET k bad PX 1")
-    if operator.cluster.document("restore", operator.folder, *options, moment())["buckets"][0]["gone_later"]:
+    if "found expired after TO" in operator.restore(*options, moment()):
         operator.restore(*options, "now")
     assert operator.send(bucket, "GET k") == [b"good"]
 
@@ -145,9 +107,9 @@ def test_a_change_of_only_a_ttl_is_reported_and_can_be_undone(operator):
     expected = operator.contents("ttls")
     options = "--bucket", "ttls", "--written-between", moment()
     operator.send("ttls", "EXPIRE a 9000", "PERSIST b", "PEXPIRE c 1")
-    result = operator.cluster.document("restore", operator.folder, *options, "now")
-    assert (result["keys"], result["buckets"][0]["other_ttl"]) == (0, 3)
-    assert operator.cluster.document("restore", operator.folder, *options, "now", "--with-ttls")["keys"] == 3
+    result = operator.cluster.document("restore", operator.folder, *options, "now", code=9)
+    assert (result["keys"], result["left"]) == (0, 3)
+    assert operator.cluster.document("restore", operator.folder, "--keys-from", result["left_file"])["keys"] == 3
     assert operator.contents("ttls") == expected
 
 
@@ -162,15 +124,15 @@ def test_single_keys_return_and_the_others_stay(operator):
     operator.send("single", "SET a good", "SET b good", "SET c good")
     operator.back_up()
     start = moment()
-    operator.send("single", "SET a bad", "DEL b", "SET c new")
+    operator.send("single", "SET a bad", "DEL b", "SET c new", "SET d new")
     operator.restore("--key", "single:a", "--key", "single:typo", code=4)
     operator.restore("--key", "single:a", "--as", "single-before")
     assert operator.link.command("MGET", "single:a", "single-before:a") == [b"bad", b"good"]
-    operator.restore("--bucket", "single", "--key", "a", "--key", "b", "--replace")
-    assert operator.send("single", "GET a", "GET b", "GET c") == [b"good", b"good", b"new"]
+    operator.restore("--bucket", "single", "--key", "a", "--key", "b", "--key", "d", "--replace")
+    assert operator.send("single", "GET a", "GET b", "GET c", "GET d") == [b"good", b"good", b"new", None]
 
     operator.link.command("KV.DROP", "single")
-    assert "rollback" in operator.restore("--bucket", "single", "--written-between", start, "now", code=1)
+    assert "flush" in operator.restore("--bucket", "single", "--written-between", start, "now", code=9)
     operator.restore("--key", "single:c")
     assert operator.send("single", "GET a", "GET c") == [None, b"good"]
 
@@ -181,12 +143,16 @@ def test_buckets_that_share_transactions_are_restored_together(operator):
     operator.link.command("MSET", "shop-a:k", "good", "shop-bb:k", "good")
     names = ["shop-a:k", "shop-bb:k", "stock:k", "other:k", "shop-new:k"]
     operator.link.command("MSET", "stock:k", "good", "other:k", "good")
+    operator.send("shop-a", "SET alone good")
     operator.back_up()
     start = moment()
     for name in names:
         operator.link.command("SET", name, "new")
     assert "shop-bb" in operator.restore("--bucket", "shop-a", "--replace", code=1)
     operator.restore("--key", "shop-a:k", code=1)
+    operator.send("shop-a", "SET alone bad")
+    operator.restore("--key", "shop-a:alone")
+    assert operator.send("shop-a", "GET alone") == [b"good"]
     operator.restore("--bucket", "shop-a", "--written-between", start, "now", code=1)
     operator.restore("--bucket", "stock", "--bucket", "typo*", "--replace", code=4)
     assert "shop-new" in operator.restore("--replace", "--dry-run")
@@ -241,4 +207,5 @@ def test_a_window_restores_items_unless_a_stream_would_miss_them(operator):
     operator.restore(*options)
     assert table.scan()["Items"] == expected
     table.update(**STREAM_OPTIONS)
+    table.delete_item(Key={"id": "a"})
     assert "stream" in operator.restore(*options, code=1)

@@ -165,7 +165,7 @@ def test_a_cluster_with_all_features_starts_backs_up_and_scales(s3: S3Server, tm
         assert pods.run(shell, "put", "prices", "milk", "1", *shop).returncode != 0
         output(three.job("CronJob", "quorate-backup"))
         output(shell, "backup", "verify", ALL_FEATURES["backup"]["url"])
-        output(shell, "restore", ALL_FEATURES["backup"]["url"], "--bucket=carts", "--as=restored")
+        output(shell, "restore", ALL_FEATURES["backup"]["url"], "--id=latest", "--bucket=carts", "--as=restored")
         output(shell, "restore", ALL_FEATURES["backup"]["url"], "--to=latest", "--bucket=carts", "--as=latest")
         assert output(shell, "get", "restored", "alice") == b"milk"
 

@@ -16,19 +16,13 @@ from botocore.exceptions import ClientError
 from quorate.cli.connections.link import Link
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import utc_text
+from tests.integration.restoring import next_second
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
 from tests.support.processes.children import children_of
 from tests.support.processes.cluster import Cluster, run_cli
 from tests.support.processes.settled import eventually
 
 pytestmark = pytest.mark.integration
-
-
-def next_second() -> int:
-    """Return a second that follows all earlier writes, and precedes all later ones."""
-    second = int(time.time()) + 1
-    eventually("that second is marked", lambda: time.time() > second + 0.5)
-    return second
 
 
 def command(cluster: Cluster, *words: str | bytes | int):
@@ -175,29 +169,6 @@ def test_a_history_moves_only_to_a_destination_that_works(make_cluster, tmp_path
     for place, to, value in ((old, str(before_s), b"1"), (new, "latest", b"2")):
         cluster.output("restore", str(place), "--to", to, "--bucket", "carts", "--as", place.name)
         assert command(cluster, "GET", f"{place.name}:alice") == value
-
-
-@pytest.mark.slow
-def test_the_copy_of_a_table_keeps_expired_items_only_if_it_is_read_only_as_advised(make_cluster, tmp_path):
-    cluster, backups = make_cluster(1, patient=True), str(tmp_path / "backups")
-    tables, table = BOTO_SESSION.client("dynamodb", **connection_options(cluster, 1)), {"TableName": "orders"}
-    key = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "BillingMode": "PAY_PER_REQUEST"}
-    tables.create_table(**table, **key, AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}])
-    restore = ["restore", backups, "--bucket", "dynamodb.orders", "--as"]
-    cluster.output("backup", backups)
-    assert b"TTL" not in cluster.cli(*restore, "dynamodb.kept", "--dry-run").stderr
-    tables.update_time_to_live(**table, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
-    item = {"id": {"S": "1"}, "ends": {"N": str(int(time.time()) + 8)}}
-    tables.put_item(**table, Item=item)
-    cluster.output("backup", backups)
-
-    warning = cluster.cli(*restore, "dynamodb.kept", "--dry-run").stderr.decode()
-    cluster.output(*warning.split("`")[1].split()[1:])
-    assert b"TTL" not in cluster.cli(*restore, "dynamodb.kept", "--replace", "--yes").stderr
-    eventually("the item has expired", lambda: not tables.scan(**table)["Items"])
-    assert b"TTL" in cluster.cli(*restore, "dynamodb.copy").stderr
-    eventually("the copy has deleted it", lambda: not tables.scan(TableName="copy")["Items"])
-    assert tables.scan(TableName="kept")["Items"] == [item]
 
 
 @pytest.mark.slow

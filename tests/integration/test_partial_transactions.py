@@ -54,7 +54,6 @@ def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster
     cluster.close()
     other = make_cluster(1, patient=True)
     assert "'right'" in run_refused_command(other, "restore", folder, "--bucket", "left")
-    assert "--no-hold-writes" in run_refused_command(other, "restore", folder, "--merge", "--no-hold-writes")
     with connect_redis(other) as db:
         assert json.loads(db.execute_command("KV.BUCKETS")) == {}
         run_cli_command(other, "restore", folder, "--bucket", "bank")
@@ -69,9 +68,10 @@ def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster
 
         for node in ("n1", "n2"):
             shutil.rmtree(next(folder.glob(f"*/{node}")))
+        assert "--incomplete" in run_refused_command(other, "restore", folder, "--replace"), "both overrides are named"
         assert "may lack" in run_refused_command(other, "restore", folder, "--replace", "--incomplete")
         assert db.get("bank:x") == b"100"
-        run_cli_command(other, "restore", folder, "--replace", "--incomplete", ACCEPT_PARTIAL_OPTION)
+        other.output("restore", str(folder), "--replace", "--incomplete", ACCEPT_PARTIAL_OPTION, code=9)
 
 
 def test_a_removed_node_withholds_its_transactions_until_the_operator_accepts_them(make_cluster: MakeCluster) -> None:

@@ -8,8 +8,8 @@ import pytest
 
 import quorate
 from quorate.cli.connections.link import Cluster, Link
-from quorate.cli.recovery.key_plan import fetch_times
 from quorate.cli.recovery.other_regions import OtherRegions
+from quorate.cli.selection.cluster_keys import fetch_times
 from tests.support.processes.cluster import ENVIRONMENT, QUORATE, NodeProcess, free_base_port, run_cli
 
 pytestmark = [pytest.mark.integration, pytest.mark.extended]

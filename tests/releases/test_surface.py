@@ -37,6 +37,7 @@ ANNOUNCED_CHANGES = [
     r"setting / sync_(commits|transactions)",
     r".*run / quorate bucket set B ttl=900( / .*)?",  # It needs --yes, because the bucket has keys.
     r"openapi / .* / warning( / .*)?",  # An index query is refused instead.
+    r"command / quorate / restore / --(with-ttls|hold-writes|no-hold-writes)( / .*)?",
     r"setting / kv_get_elements",
     r".* / (unready_trees|unready|writes_stood_in|former_lives_found)( / .*)?",
     r"metric / quorate_(writes_stood_in|hints_expired|trees_unready).*",

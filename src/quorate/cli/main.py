@@ -34,7 +34,7 @@ COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Read and write data": {
         "put": ("data.values", "Store a value."),
         "get": ("data.values", "Print a value."),
-        "delete": ("data.values", "Delete a key."),
+        "delete": ("recovery.keys.delete", "Delete a key, or a selection of keys."),
         "keys": ("data.values", "List the keys of a bucket."),
         "bucket": ("data.bucket", "List, configure, load and delete buckets."),
         "maxmemory": ("data.maxmemory", "Show or limit the size of all Redis databases together."),
@@ -70,6 +70,7 @@ COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Back up and repair": {
         "backup": ("recovery.backup", "Back up the running cluster, and list and verify backups."),
         "restore": ("recovery.restore", "Load a backup into a cluster."),
+        "diff": ("recovery.keys.diff", "Show which keys have changed since a backup, or between two times."),
         "repair": ("recovery.maintenance", "Verify and compare all replicas, and repair differences."),
         "compact": ("recovery.maintenance", "Free the disk space of deleted and replaced values."),
         "detach": ("recovery.detach", "Turn copies of all nodes into a separate cluster."),

@@ -22,8 +22,8 @@ def connection_options(cluster: Cluster, node: int = 1, key_id: str = "any", sec
     }
 
 
-def read_stream_records(cluster: Cluster, arn: str) -> list[Any]:
-    streams = BOTO_SESSION.client("dynamodbstreams", **connection_options(cluster, 2))
+def read_stream_records(cluster: Cluster, arn: str, node: int = 2) -> list[Any]:
+    streams = BOTO_SESSION.client("dynamodbstreams", **connection_options(cluster, node))
     (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
     start = streams.get_shard_iterator(StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
     return streams.get_records(ShardIterator=start["ShardIterator"])["Records"]

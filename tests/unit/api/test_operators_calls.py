@@ -40,6 +40,7 @@ COMMANDS = {
     "KV.BACKUP HISTORY ON /b 0123456789abcdef 0aff": backups.StartHistory("/b", "0123456789abcdef", b"\n\xff"),
     "KV.RESTORE MERGE WRITABLE b:k x": restores.MergeRecords(Source.WRITABLE, [(b"b:k", b"x")]),
     "KV.RESTORE COPY b 1 k ANY l 5": restores.CopyKeys(b"b", 1, [(b"k", None), (b"l", 5)]),
+    "KV.RESTORE LIST b  al": restores.ListTimes(b"b", b"", b"al"),
     "KV.RESTORE DELETE b": restores.DeleteKeys(b"b"),
 }
 

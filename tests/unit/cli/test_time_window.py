@@ -1,6 +1,6 @@
 """The times of `restore --written-between`."""
 
-from quorate.cli.recovery.time_window import parse_window
+from quorate.cli.selection.time_window import parse_window
 
 
 def test_an_hour_needs_no_leading_zero():

@@ -15,6 +15,9 @@ from quorate.base.keyspace import check_key, split_name, stored_bucket
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.steps import Wait
 from quorate.data.fan_out import for_each
+from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.item_deletes import delete_item
+from quorate.data.typed.key_states import read_state
 from quorate.data.typed.typed_values import is_typed
 from quorate.data.types.restored_keys import delete_key, restore_key
 from quorate.interface.backups.loaded_rows import (
@@ -32,12 +35,14 @@ from quorate.interface.calls.restores import (
     ListTimes,
     LoadRows,
     MergeRecords,
+    ReadStates,
     ReadTimes,
     RestoredKeys,
     RestoreRecords,
     StageRecords,
 )
 from quorate.interface.store import KeysRequest
+from quorate.metadata.table_names import BUCKET_PREFIX
 
 
 @serves(RestoreRecords, MergeRecords, StageRecords)
@@ -90,7 +95,7 @@ async def _check_rows(call: CheckRows, caller: Caller) -> CheckedRows:
 
 @serves(ListTimes)
 async def _list_times(call: ListTimes, caller: Caller) -> tuple[bytes, list[tuple[bytes, int, int]]]:
-    request = KeysRequest(call.bucket, b"", LIST_PAGE_KEYS_MAX, parse_cursor(call.cursor), values=True)
+    request = KeysRequest(call.bucket, call.prefix, LIST_PAGE_KEYS_MAX, parse_cursor(call.cursor), values=True)
     page = await caller.session.keys(request)
     found = zip(page.keys, page.results, strict=True)
     return page.cursor.encode(), [(key, one.context.time, one.own_expiry_ms) for key, one in found]
@@ -105,13 +110,32 @@ async def _read_times(call: ReadTimes, caller: Caller) -> list[tuple[int, int]]:
     return await for_each(caller.session, call.keys, read_time)
 
 
-@serves(CopyKeys, DeleteKeys)
-async def _restore_keys(call: CopyKeys | DeleteKeys, caller: Caller) -> list[bytes]:
+@serves(ReadStates)
+async def _read_states(call: ReadStates, caller: Caller) -> list[tuple[int, int, bytes]]:
+    states = await for_each(caller.session, call.keys, lambda key: read_state(caller.session, (call.bucket, key)))
+    return [(one.time, one.own_expiry_ms, one.digest) for one in states]
+
+
+@serves(CopyKeys)
+async def _copy_keys(call: CopyKeys, caller: Caller) -> list[bytes]:
     async def restore(timed_key: tuple[bytes, int | None]) -> bytes:
         key, time = timed_key
-        if isinstance(call, DeleteKeys):
-            return (await delete_key(caller.session, (call.bucket, key), time)).encode()
         staged = stored_bucket(call.bucket, call.id), key
         return (await restore_key(caller.session, staged, (call.bucket, key), time)).encode()
 
     return await for_each(caller.session, call.keys_and_times, restore)
+
+
+@serves(DeleteKeys)
+async def _delete_keys(call: DeleteKeys, caller: Caller) -> list[bytes]:
+    session, catalog, table = caller.session, Catalog(caller.store), None
+    if call.bucket.startswith(BUCKET_PREFIX):
+        table = await catalog.find(session, call.bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
+
+    async def delete(timed_key: tuple[bytes, int | None]) -> bytes:
+        key, time = timed_key
+        if table is not None and key.startswith(table.item_prefix):
+            return (await delete_item(session, catalog, table, key, time)).encode()
+        return (await delete_key(session, (call.bucket, key), time)).encode()
+
+    return await for_each(session, call.keys_and_times, delete)

@@ -118,7 +118,7 @@ def recovery_advice(call: Call, operation: str, body: bytes) -> str:
     if operation == "CreateBackup":
         return f"Run `quorate backup {place}` instead, which includes every table. `quorate restore` loads it"
     if operation == "RestoreTableFromBackup":
-        return f"Run `quorate restore {place} {tables}` instead. `quorate backup list` shows the choices for --id"
+        return f"Run `quorate restore {place} --id latest {tables}` instead. `quorate backup list` shows the other ids"
     to = "latest" if request.restore_date_time is None else utc_text(int(request.restore_date_time))
     command = f"`quorate restore {place} --to {to} {tables}`"
     return f"Run {command} instead" if destination else f"After `quorate backup DEST --history`, run {command} instead"

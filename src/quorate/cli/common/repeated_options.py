@@ -17,7 +17,7 @@ from quorate.cli.output.tables import show_message
 
 _SELECTING_OPTIONS: Final = (
     "--as", "--bucket", "--by", "--columns", "--context", "--file", "--from", "--id", "--if-context", "--keep", "--key",
-    "--prefix", "--region", "--table", "--to", "--types", "--written-between",
+    "--keys-from", "--prefix", "--region", "--table", "--to", "--types", "--written-between",
 )  # fmt: skip
 
 

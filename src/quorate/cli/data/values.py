@@ -166,17 +166,7 @@ def get_command(
     return OK
 
 
-@click.command(
-    "delete", epilog="\b\nExamples:\n  quorate delete carts alice\n  quorate delete carts alice --context $CONTEXT"
-)
-@click.argument("bucket")
-@click.argument("key", required=False, metavar="KEY")
-@context_option
-@if_context_option
-@w_option
-@timeout_option
-@node_options
-def delete_command(
+def delete_key(
     bucket: str,
     key: str | None,
     context: str | None,
@@ -186,10 +176,7 @@ def delete_command(
     cluster: Cluster,
     as_json: bool,
 ) -> None:
-    """Delete KEY: its current value, or only the values that --context covers.
-
-    A value that another client writes at the same time stays.
-    """
+    """Carry out `delete` for one key."""
     bucket, key = _bucket_and_key(bucket, key)
     name = _canonical_key_name(bucket, key)
     with cluster.link(patience_ms=timeout_ms) as link:

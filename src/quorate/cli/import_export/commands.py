@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import sys
 import time
 from collections.abc import Callable, Iterator
 from itertools import islice
@@ -17,26 +16,22 @@ from xxhash import xxh32_hexdigest
 
 from quorate._platform import names_descriptor, names_stdout
 from quorate.base.errors import CallerError, Unavailable
-from quorate.base.plain_text import printable, printable_json
+from quorate.base.plain_text import printable
 from quorate.cli.common.options import Duration, LocalPath, bucket_bytes
 from quorate.cli.common.retry import RETRY_S_DEFAULT, RetryWindow
-from quorate.cli.connections.bucket_names import has_properties, unknown_bucket_message
 from quorate.cli.connections.bucket_sizes import fetch_sizes
-from quorate.cli.connections.link import Cluster, Link, node_options
+from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.size_limits import warn_about_limits
 from quorate.cli.connections.tls import tls_arguments
 from quorate.cli.exit_codes import ERROR, OK, NotFound
-from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
+from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_items import open_items
-from quorate.cli.import_export.export_format import with_format_marker
 from quorate.cli.import_export.exporter import (
-    Exporter,
-    SnapshotExport,
-    accepts_transactions,
+    check_empty_export,
+    export_bucket,
     is_stream,
     open_output,
-    spool_lines,
 )
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
 from quorate.cli.import_export.journal import (
@@ -52,7 +47,7 @@ from quorate.cli.import_export.lost_rows import allow_lost_rows_option, show_not
 from quorate.cli.import_export.redis_files import refuse_redis_files
 from quorate.cli.import_export.repeated_keys import RepeatedKeys, Repeats
 from quorate.cli.import_export.rows import ExportRows, Rows, open_rows
-from quorate.cli.import_export.s3 import PathOrS3, download_temporarily, size_or_none, upload_on_exit
+from quorate.cli.import_export.s3 import PathOrS3, download_temporarily, upload_on_exit
 from quorate.cli.import_export.saved_files import (
     STDIN,
     input_files_of,
@@ -62,6 +57,8 @@ from quorate.cli.import_export.saved_files import (
 )
 from quorate.cli.import_export.table_rows import TableTarget, refuse_types, renew_streams
 from quorate.cli.output.tables import progress_bar, show_message
+from quorate.cli.selection.cluster_keys import key_filter
+from quorate.cli.selection.options import KeyOptions, key_options
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
 
@@ -320,10 +317,11 @@ class _ExportFile(PathOrS3):
 @click.command(
     "export",
     epilog="\b\nExamples:\n  quorate export carts carts.jsonl\n  quorate export carts | gzip > carts.jsonl.gz\n"
-    "  quorate export redis://127.0.0.1:6379",
+    "  quorate export dynamodb.orders --key c7\n  quorate export redis://127.0.0.1:6379",
 )
 @click.argument("bucket", metavar="URL|BUCKET")
 @click.argument("file", required=False, type=_ExportFile(dir_okay=False, allow_dash=True))
+@key_options
 @click.option("--allow-empty", is_flag=True, help="Write an empty export if BUCKET has no keys.")
 @click.option(
     "--accept-partial-transactions", "accepts_partial", is_flag=True,
@@ -347,6 +345,7 @@ class _ExportFile(PathOrS3):
 def export_command(
     bucket: str,
     file: Path | ObjectStore | None,
+    wanted: KeyOptions,
     allow_empty: bool,
     accepts_partial: bool,
     as_json: bool,
@@ -356,6 +355,8 @@ def export_command(
 
     FILE appears when it is complete. Clients can go on writing: the export has all of a transaction's writes to BUCKET,
     or none. For S3, and for stdout if conflicts=none, it is first written to the temporary folder (TMPDIR).
+
+    --prefix, --key, --keys-from and --written-between narrow each other. The last selects keys by their last write.
 
     If BUCKET has no keys, FILE stays as it is, and the exit code is 4. A bucket that has properties gets an empty
     export and a warning instead, unless that would replace an earlier export, or BUCKET is a deleted DynamoDB table.
@@ -369,8 +370,10 @@ def export_command(
     latest_sibling = options.pop("latest_sibling")
     settings = ImportSettings(**options)
     if bucket.lower().startswith(REDIS_SCHEMES):
-        if file is not None or accepts_partial:
-            raise click.UsageError("an export to Redis takes no BUCKET, FILE or --accept-partial-transactions")
+        if file is not None or accepts_partial or wanted.are_given:
+            raise click.UsageError(
+                "an export to Redis takes no BUCKET, FILE, selection or --accept-partial-transactions"
+            )
         from quorate.cli.import_export.redis import export  # noqa: PLC0415 - it loads ssl
 
         return export.export_redis(
@@ -384,75 +387,20 @@ def export_command(
     name, patience = bucket_bytes(bucket), RetryWindow(patience_s)
     file = None if isinstance(file, Path) and names_stdout(file) else file
     local = upload_on_exit(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
-    with local as path, open_output(path) as out:
-        count = asyncio.run(_export_bucket(cluster, name, out, is_stream(path), accepts_partial, concurrency, patience))
+    with key_filter(cluster, bucket, wanted) as is_selected, local as path, open_output(path) as out:
+        count = asyncio.run(
+            export_bucket(cluster, name, is_selected, out, is_stream(path), accepts_partial, concurrency, patience)
+        )
+        if wanted.are_given and not (count or allow_empty):
+            raise NotFound("nothing was exported: no key is selected. To write an empty export, add --allow-empty")
         if not (count or allow_empty):
             with cluster.link() as link:
-                _check_empty_export(link, name, file)
+                check_empty_export(link, name, file)
     if as_json:
         click.echo(json.dumps({"bucket": bucket, "keys": count}), err=file is None)
     else:
         click.echo(f"exported {count} keys", err=True)
     return OK
-
-
-def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | None) -> None:
-    """Warn that the exported bucket was empty, or refuse the export.
-
-    Raises `NotFound` if `bucket` may be misspelled, or if `file` may be the only copy of its deleted keys.
-    """
-    if bucket.startswith(BUCKET_PREFIX):  # Even an empty DynamoDB table has one key, which holds its description.
-        raise NotFound("nothing was exported: the table does not exist. Check its name")
-    if not has_properties(link, bucket):
-        raise NotFound(f"nothing was exported: {unknown_bucket_message(bucket)}, or add --allow-empty")
-    problem = f"bucket '{printable(bucket)}' has no keys"
-    if isinstance(file, ObjectStore):
-        replaces = bool(size_or_none(file, ""))
-    else:
-        replaces = file is not None and not is_stream(file) and file.exists() and file.stat().st_size > 0
-    if replaces:
-        raise NotFound(f"nothing was exported: {problem}. To replace {file} with an empty export, add --allow-empty")
-    click.echo(f"warning: {problem}", err=True)
-
-
-async def _export_bucket(
-    cluster: Cluster,
-    name: bytes,
-    out: BinaryIO,
-    to_stream: bool,
-    accepts_partial: bool,
-    concurrency: int,
-    patience: RetryWindow,
-) -> int:
-    escapes = out.isatty()
-    # Show no progress counter if the exported lines go to the terminal, because it would garble them.
-    terminal = sys.stderr.isatty() and not escapes
-
-    def on_page(done: int) -> None:
-        if terminal:
-            click.echo(f"\r{done} keys", nl=False, err=True)
-
-    def write(line: bytes) -> None:
-        out.write(printable_json(line.decode()).encode() if escapes else line)
-
-    async with ClusterAccess(*cluster, patience.attempt_ms) as access:
-        properties = await patience.call(access.bucket(name).properties)
-        has_ttl = bool(properties["ttl"])
-        if not accepts_partial and accepts_transactions(properties):
-            with spool_lines(write) if to_stream else contextlib.nullcontext(out) as file:
-                count = await SnapshotExport(access, name, file, patience, on_page, has_ttl).run()
-        else:
-            exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page)
-            names_format = has_ttl
-            async for line in exporter.lines():
-                write(with_format_marker(line, names_format))
-                names_format = False
-            if not accepts_partial and accepts_transactions(await patience.call(access.bucket(name).properties)):
-                raise Unavailable("the bucket began to accept transactions during the export. Run the export again")
-            count = exporter.keys
-    if terminal:
-        click.echo("\r\x1b[K", nl=False, err=True)
-    return count
 
 
 @contextlib.contextmanager

@@ -145,7 +145,7 @@ class PlainRows(LineRows):
             return key, [DELETION]
         # With only a part of the table's key, a change may replace another item.
         is_own_change = is_change(row) and _object_in(row, "Keys").keys() <= set(names)
-        return key, [Value(_encode_json(_to_plain_json({"M": item})), JSON_TYPE, is_change=is_own_change)]
+        return key, [Value(_encode_json(to_plain_json({"M": item})), JSON_TYPE, is_change=is_own_change)]
 
 
 def _scalars_of(item: dict[str, Any], names: Sequence[str]) -> dict[str, str]:
@@ -155,10 +155,10 @@ def _scalars_of(item: dict[str, Any], names: Sequence[str]) -> dict[str, str]:
     return {name: item[name][kind_of(item[name])] for name in names}
 
 
-def _to_plain_json(value: dict[str, Any]) -> Any:
+def to_plain_json(value: dict[str, Any]) -> Any:
     ((kind, content),) = value.items()
     if kind == "M":
-        return {name: _to_plain_json(one) for name, one in content.items()}
+        return {name: to_plain_json(one) for name, one in content.items()}
     if kind == "L" or kind in SET_TYPES:
-        return [_to_plain_json(one if kind == "L" else {kind[0]: one}) for one in content]
+        return [to_plain_json(one if kind == "L" else {kind[0]: one}) for one in content]
     return Decimal(content) if kind == "N" else None if kind == "NULL" else content

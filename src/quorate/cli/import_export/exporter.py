@@ -19,16 +19,23 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+import click
 from msgspec.structs import replace
 
 from quorate._platform import names_descriptor, sync_file
 from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
+from quorate.base.plain_text import printable, printable_json
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import RetryWindow
-from quorate.cli.connections.link import Link
+from quorate.cli.connections.bucket_names import has_properties, unknown_bucket_message
+from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess
 from quorate.cli.import_export.export_format import Value, read_value, with_format_marker, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
+from quorate.cli.import_export.s3 import size_or_none
+from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.server.backups.object_store import ObjectStore
 from quorate.server.directory.json_files import reason
 
 ACCEPT_PARTIAL_ADVICE: Final = "add --accept-partial-transactions"
@@ -74,6 +81,7 @@ class Exporter:
     patience: RetryWindow
     concurrency: int = CONCURRENCY_DEFAULT
     on_page: Callable[[int], None] = lambda count: None
+    is_selected: Callable[[bytes], bool] = lambda key: True
     keys: int = 0
     """The number of keys exported so far."""
 
@@ -115,7 +123,8 @@ class Exporter:
         while True:
             page, cursor = await self.patience.call(partial(self.source.page, cursor))
             for row in page:
-                yield row
+                if self.is_selected(row[0].encode("utf-8", "surrogateescape")):
+                    yield row
             count += len(page)
             self.on_page(count)
             if not cursor:
@@ -147,6 +156,7 @@ class SnapshotExport:
     patience: RetryWindow
     on_keys: Callable[[int], None]
     has_ttl: bool = False
+    is_selected: Callable[[bytes], bool] = lambda key: True
     _link: Link | None = None
 
     async def run(self) -> int:
@@ -178,6 +188,7 @@ class SnapshotExport:
         cursor, keys = b"", 0
         while True:
             cursor, rows, *_ = await self._read_with_retries("READ", number, cursor)
+            rows = [row for row in rows if self.is_selected(row[0])]
             for key, values, *_ in rows:
                 if values:
                     self._write_line(write_line(key, [read_value(*value) for value in values]))
@@ -232,6 +243,66 @@ class SnapshotExport:
         if self._link is not None:
             self._link.close()
             self._link = None
+
+
+def check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | None) -> None:
+    """Warn that the exported bucket was empty, or refuse the export.
+
+    Raises `NotFound` if `bucket` may be misspelled, or if `file` may be the only copy of its deleted keys.
+    """
+    if bucket.startswith(BUCKET_PREFIX):  # Even an empty DynamoDB table has one key, which holds its description.
+        raise NotFound("nothing was exported: the table does not exist. Check its name")
+    if not has_properties(link, bucket):
+        raise NotFound(f"nothing was exported: {unknown_bucket_message(bucket)}, or add --allow-empty")
+    problem = f"bucket '{printable(bucket)}' has no keys"
+    if isinstance(file, ObjectStore):
+        replaces = bool(size_or_none(file, ""))
+    else:
+        replaces = file is not None and not is_stream(file) and file.exists() and file.stat().st_size > 0
+    if replaces:
+        raise NotFound(f"nothing was exported: {problem}. To replace {file} with an empty export, add --allow-empty")
+    click.echo(f"warning: {problem}", err=True)
+
+
+async def export_bucket(
+    cluster: Cluster,
+    name: bytes,
+    is_selected: Callable[[bytes], bool],
+    out: BinaryIO,
+    to_stream: bool,
+    accepts_partial: bool,
+    concurrency: int,
+    patience: RetryWindow,
+) -> int:
+    escapes = out.isatty()
+    # Show no progress counter if the exported lines go to the terminal, because it would garble them.
+    terminal = sys.stderr.isatty() and not escapes
+
+    def on_page(done: int) -> None:
+        if terminal:
+            click.echo(f"\r{done} keys", nl=False, err=True)
+
+    def write(line: bytes) -> None:
+        out.write(printable_json(line.decode()).encode() if escapes else line)
+
+    async with ClusterAccess(*cluster, patience.attempt_ms) as access:
+        properties = await patience.call(access.bucket(name).properties)
+        has_ttl = bool(properties["ttl"])
+        if not accepts_partial and accepts_transactions(properties):
+            with spool_lines(write) if to_stream else contextlib.nullcontext(out) as file:
+                count = await SnapshotExport(access, name, file, patience, on_page, has_ttl, is_selected).run()
+        else:
+            exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page, is_selected)
+            names_format = has_ttl
+            async for line in exporter.lines():
+                write(with_format_marker(line, names_format))
+                names_format = False
+            if not accepts_partial and accepts_transactions(await patience.call(access.bucket(name).properties)):
+                raise Unavailable("the bucket began to accept transactions during the export. Run the export again")
+            count = exporter.keys
+    if terminal:
+        click.echo("\r\x1b[K", nl=False, err=True)
+    return count
 
 
 def is_stream(path: Path | None) -> bool:

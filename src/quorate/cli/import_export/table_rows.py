@@ -23,6 +23,7 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.base.keyspace import canonical_name
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.connections.table_descriptions import decode_live_table, decode_table
 from quorate.cli.import_export.csv_header import Layout, NoKeyColumn
 from quorate.cli.import_export.csv_types import TYPED_COLUMN, ColumnTypes
 from quorate.cli.import_export.dynamodb_items import (
@@ -57,7 +58,7 @@ class TableTarget:
             self._can_hold_table = link.call(ShowBucket(bucket)).uses_consensus
             name = canonical_name(bucket, DESCRIPTION_KEY)
             _, siblings, *_ = link.command("KV.GET", name, "TIMEOUT", REQUEST_TIMEOUT_MAX_MS)
-        self._table = _decode_live_table(siblings[-1][0]) if siblings and self._can_hold_table else None
+        self._table = decode_live_table(siblings[-1][0]) if siblings and self._can_hold_table else None
 
     def rows_to_add(self, path: Path, file: BinaryIO, key_field: str | None, layout: Layout) -> Rows:
         """Return a reader for `quorate import`. Raises `CallerError` if the rows of `file` cannot become items of the
@@ -95,17 +96,6 @@ class TableTarget:
         self._exported_table(export)
         return export
 
-    def prefix_to_restore(self) -> bytes:
-        """Return the prefix of the items' keys. Raises `CallerError` if single items cannot be restored."""
-        if self._table is None:
-            raise CallerError(f"there is no table '{self._table_name}'. Restore all of it, with --replace")
-        if self._table.stream is not None:
-            raise CallerError(
-                f"the stream of '{self._table_name}' would lack the restored items. Disable it, restore, and enable it "
-                "again"
-            )
-        return self._table.item_prefix
-
     def _check_export_to_add(self, export: ExportRows) -> None:
         exported = self._exported_table(export)
         if exported and self._table and exported.key_schema != self._table.key_schema:
@@ -118,7 +108,7 @@ class TableTarget:
         """Return the table description in `export`, or None if it has none, as in a later part of a split file. Raises
         `CallerError`."""
         values = export.values_of(DESCRIPTION_KEY)
-        exported = _decode_live_table(values[-1].data) if values else None
+        exported = decode_live_table(values[-1].data) if values else None
         if exported and not self._can_hold_table:
             raise CallerError(f"a table needs conflicts=none. Run `quorate bucket set {self._bucket} conflicts=none`")
         first = next(iter(export), None)
@@ -134,17 +124,6 @@ class TableTarget:
 def refuse_types(layout: Layout) -> None:
     if layout.types:
         raise CallerError("--types applies only to an import of CSV into a DynamoDB table. Remove it")
-
-
-def _decode_table(data: bytes) -> Table | None:
-    try:
-        return msgspec.json.decode(data, type=Table)
-    except ValueError:  # The value is not a table description: an ordinary bucket may be named like a table's bucket.
-        return None
-
-
-def _decode_live_table(data: bytes) -> Table | None:
-    return table if (table := _decode_table(data)) and not table.deleting else None
 
 
 class _ItemConverter:
@@ -285,7 +264,7 @@ def _renew_stream(link: Link, bucket: bytes, staged: int) -> bool:
     if staged:
         options += ["STAGED", staged]
     context, siblings, *_ = link.command("KV.GET", name, *options)
-    table = _decode_table(siblings[-1][0]) if siblings else None
+    table = decode_table(siblings[-1][0]) if siblings else None
     if table is None or table.stream is None:
         return True
     if not staged and link.call(ShowBucket(bucket)).uses_consensus:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -27,8 +28,8 @@ from quorate.base.plain_text import printable
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.connections.bucket_sizes import fetch_sizes, losses_in_bucket, losses_of_kept_keys
 from quorate.cli.connections.cluster_link import ClusterLink
-from quorate.cli.connections.link import Cluster, Link
-from quorate.cli.connections.size_limits import losses_by_maxmemory, warn_about_limits
+from quorate.cli.connections.link import Link
+from quorate.cli.connections.size_limits import warn_about_limits
 from quorate.cli.connections.undos import fetch_undos, keys_text
 from quorate.cli.data.bucket_epochs import staged_replacement
 from quorate.cli.import_export.table_rows import renew_streams
@@ -39,9 +40,9 @@ from quorate.cli.recovery.restore_checks import (
     PartialTransactionChecks,
     SkippedBuckets,
     check_feature_level,
-    check_no_bucket_is_revived,
     check_tombstones_are_kept,
     report_revived_buckets,
+    run_checks,
 )
 from quorate.cli.recovery.restored_properties import (
     restore_indexes,
@@ -51,13 +52,16 @@ from quorate.cli.recovery.restored_properties import (
     set_after_swap,
 )
 from quorate.cli.recovery.restored_settings import restore_settings
-from quorate.cli.recovery.table_copies import warn_if_copy_expires
+from quorate.cli.recovery.saved_keys import ExpiredKeys
+from quorate.cli.recovery.sources import Destination, States
+from quorate.cli.recovery.table_copies import without_table_ttl
 from quorate.cli.recovery.write_hold import HELD_BUCKETS_MAX, buckets_to_hold, fetch_conflict_modes, writes_held
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.interface.calls.access import ListUsers
 from quorate.interface.calls.reports import ShowRing, ShowStatus
 from quorate.interface.calls.restores import BeginRestore, RestoreTarget
 from quorate.metadata.default_settings import buckets_to_restore
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
 
@@ -67,12 +71,14 @@ _LOSSES_SHOWN_MAX: Final = 100
 class _LoadedBucket(msgspec.Struct, frozen=True):
     bucket: str
     keys: int
+    expired: int
     left_out: str
 
 
 class _Result(msgspec.Struct, frozen=True):
     id: str
     keys: int
+    expired: int
     tombstones: int
     deleted_since: int
     written_since: int
@@ -89,28 +95,33 @@ class BucketRestore:
     """One restore with its options. `buckets` is `[ALL_BUCKETS]` for the whole cluster. Only one bucket can get a
     `new_name`."""
 
-    backup: Backup
+    destination: Destination
+    states: States
     buckets: list[bytes]
     new_name: bytes
     merge: bool
     replace: bool
-    incomplete: bool
+    expired_ttl_s: int | None
     accept_partial_transactions: bool
     accept_revived_keys: bool
-    hold_writes: bool | None
     users: bool | None
-    cluster: Cluster
     as_json: bool
     dry_run: bool
     yes: bool
 
-    def run(self) -> None:
+    def __post_init__(self) -> None:
+        self.backup = self.states.saved
+        self.cluster = self.destination.cluster
+        self._expired = ExpiredKeys(self.backup, self.expired_ttl_s)
+
+    def run(self) -> bool:
+        """Return False if keys were left out."""
         self._targets = {source: self.new_name or source for source in self.buckets}
         self._is_whole = self.buckets == [ALL_BUCKETS]
-        if len(self.buckets) > HELD_BUCKETS_MAX and (self.hold_writes or not self.replace):
+        if len(self.buckets) > HELD_BUCKETS_MAX and not self.replace:
             raise CallerError(
                 f"the nodes can hold back writes to only {HELD_BUCKETS_MAX} named buckets. Restore them in parts, or "
-                "use --replace without --hold-writes"
+                "use --replace"
             )
         self._members = self._read_members()
         self._is_empty_by_source = {source: self._is_empty(target) for source, target in self._targets.items()}
@@ -118,40 +129,42 @@ class BucketRestore:
         if self.replace:
             self._restore_properties(only_checks=True)
         warn_about_limits(self.cluster, [self.new_name] if self.new_name else self.backup.buckets)
-        if self.new_name:
-            warn_if_copy_expires(self.backup, self.buckets[0], self.new_name, self.cluster)
         with self.cluster.link() as link:
             losses = list(self._describe_losses(link))
         warn_and_confirm(losses, self.yes or self.dry_run, self.as_json)
         if not self.dry_run:
-            self._restore()
-            return
+            return self._restore()
+        with closing(BackupReader(self.backup, *self.buckets)) as reader:
+            deque(self._expired.handle(reader.records()), maxlen=0)
+        revives = self.expired_ttl_s is not None
         loaded = [
             _LoadedBucket(
                 printable(self.new_name or one),
-                self.backup.keys_by_bucket.get(one, 0),
+                self.backup.keys_by_bucket.get(one, 0) + (self._expired.counts[one] if revives else 0),
+                0 if revives else self._expired.counts[one],
                 self.left_out.reason(one, self.new_name or one),
             )
             for one in sorted(self.backup.buckets)
         ]
         plan = {"id": self.backup.id, "dry_run": True, "buckets": loaded, "warnings": losses}
         show_document(plan, self.as_json, lambda _: _print_plan(self.backup.title, loaded))
+        return True
 
-    def _restore(self) -> None:
+    def _restore(self) -> bool:
         backup = self.backup
         cluster = self.cluster
         began = time.monotonic()
         backed_up = backup.newest.cluster()
         with ExitStack() as stack:
-            if self.hold_writes or not (self.merge or self.replace):
+            if not (self.merge or self.replace):
                 stack.enter_context(writes_held(self._members, cluster, list(self._targets.values())))
                 self._check_again()
             empty = all(self._is_empty_by_source.values())
             later = self._restore_properties()
-            if self.merge and self.hold_writes is None and (held := self._buckets_to_hold()):
+            if self.merge and (held := self._buckets_to_hold()):
                 stack.enter_context(writes_held(self._members, cluster, held))
                 # Check again, because a client may have written before the hold began.
-                self.whole.check_merge(self._is_empty, holds_writes=True)
+                self.whole.check_merge(self._is_empty)
             for source, target in self._targets.items():
                 restore_indexes(backed_up.indexes, source, target, cluster)
             with cluster.link() as link:
@@ -164,7 +177,7 @@ class BucketRestore:
         if not self.replace:
             renew_streams(loader.tables, cluster)
         self.left_out.report()
-        applies = bool(empty or self.replace or self.hold_writes)
+        applies = empty or self.replace
         for source, target in self._targets.items():
             restore_read_only(backed_up.buckets, source, target, cluster, applies or self._is_empty_by_source[source])
         if self._is_whole:
@@ -176,6 +189,7 @@ class BucketRestore:
         result = _Result(
             backup.id,
             keys=totals.restored,
+            expired=self._expired.counts.total() if self.expired_ttl_s is None else 0,
             tombstones=totals.tombstones,
             deleted_since=totals.deleted_since,
             written_since=totals.written_since,
@@ -187,8 +201,7 @@ class BucketRestore:
             seconds=round(time.monotonic() - began, 1),
         )
         show_document(result, self.as_json, partial(_print_restore_result, backup.title, self._is_whole))
-        if not self.incomplete:
-            loader.check_sizes("so they are missing")
+        return not (loader.too_large or loader.skipped)
 
     def _describe_losses(self, link: Link) -> Iterator[str]:
         backup = self.backup
@@ -197,9 +210,6 @@ class BucketRestore:
         elif self.replace:
             for source, target in self._targets.items():
                 yield from losses_in_bucket(link, target, _describe_replacement(backup, source))
-        elif self._is_whole and self.hold_writes:  # The backup's limit then applies to the present keys too.
-            redis = backup.newest.cluster().redis
-            yield from losses_by_maxmemory(link, redis.maxmemory or 0, redis.policy)
 
     def _read_members(self) -> list[Member]:
         """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
@@ -208,7 +218,8 @@ class BucketRestore:
             return link.call(ShowRing()).members
 
     def _prepare_members(self, bucket: bytes) -> list[RestoreTarget]:
-        """Prepare every member for the restore, and return their replies. Raises `Unavailable` if one is down."""
+        """Prepare every member for the restore, and return their replies. Raises `Unavailable` if one is down. A dry
+        run needs only some."""
         epoch = 0 if self.dry_run else max(part.epochs for part in self.backup.readable.values())
         states = []
         for member in self._members:
@@ -216,7 +227,10 @@ class BucketRestore:
                 states.append(self.cluster.at(member).call(BeginRestore(epoch, bucket)))
             except Unavailable as error:
                 advice = "A restore needs all nodes: start it, or remove it from the cluster"
-                raise Unavailable(f"{member.name}: {error}. {advice}") from None
+                if not self.dry_run or len(self._members) == 1:
+                    raise Unavailable(f"{member.name}: {error}. {advice}") from None
+                show_message(f"warning: {member.name}: {error}. {advice}", err=True)
+                self._members = [one for one in self._members if one is not member]
         return states
 
     def _is_empty(self, bucket: bytes) -> bool:
@@ -228,13 +242,18 @@ class BucketRestore:
         self._is_empty_by_source = {source: self._is_empty(target) for source, target in self._targets.items()}
         if self._is_empty_by_source != before:
             self._check_targets()
-        elif self.merge:
-            self.whole.check_merge(self._is_empty, holds_writes=True)
 
     def _check_targets(self) -> None:
         """Decide which buckets to load, and how. Refuse if deleted keys could return, or transactions be split."""
         backup = self.backup
-        resumes = bool(self.hold_writes)
+        states = self._prepare_members(self._targets[self.buckets[0]]) if self.merge else []
+        self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else None)
+        self.sources = MergeSources(backup, states)
+        revivals = [partial(self._check_revived_keys, *pair) for pair in self._targets.items()] if self.merge else []
+        coverage = partial(self.destination.check_coverage, self.states)
+        run_checks(coverage, self._check_emptiness, *revivals, self._check_transactions)
+
+    def _check_emptiness(self) -> None:
         used = [target for source, target in self._targets.items() if not self._is_empty_by_source[source]]
         if used and not (self.merge or self.replace):
             what = f"bucket {used[0].decode(errors='replace')}" if used[0] else "the cluster"
@@ -243,15 +262,14 @@ class BucketRestore:
                 "in only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, "
                 "add --replace"
             )
-        states = self._prepare_members(self._targets[self.buckets[0]]) if self.merge else []
-        self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else None, resumes)
-        for source in self.buckets if self.merge else ():
-            self._check_revived_keys(source, self._targets[source])
-        self.whole = PartialTransactionChecks(backup, self.new_name, self.left_out, self.accept_partial_transactions)
-        self.sources = MergeSources(backup, [] if resumes and not used else states)
+
+    def _check_transactions(self) -> None:
+        self.whole = PartialTransactionChecks(
+            self.backup, self.new_name, self.left_out, self.accept_partial_transactions
+        )
         self.whole.check_backup()
         if self.merge:
-            self.whole.check_merge(self._is_empty, holds_writes=self.hold_writes is not False)
+            self.whole.check_merge(self._is_empty)
 
     def _check_revived_keys(self, source: bytes, target: bytes) -> None:
         backup = self.backup
@@ -264,8 +282,6 @@ class BucketRestore:
             self.left_out.outlived |= check_tombstones_are_kept(
                 backup, states, source == target, time.time(), self._target_has_keys
             )
-            if self.hold_writes and source == target:
-                check_no_bucket_is_revived(backup, states[0], source)
 
     def _target_has_keys(self) -> bool:
         buckets = self.backup.buckets
@@ -298,8 +314,8 @@ class BucketRestore:
         """Load the backup into staged epochs. Once all are complete, make them live together."""
         with staged_replacement(self._targets.values(), self.cluster) as staged:
             loader = self._load(staged)
-            if not self.incomplete:
-                loader.check_sizes("so nothing was replaced")
+            if not self.destination.accepts_incomplete:
+                loader.check_sizes()
             for table in loader.tables:
                 renew_streams([table], self.cluster, staged.get(table) or staged[ALL_BUCKETS])
         return loader
@@ -320,7 +336,10 @@ class BucketRestore:
         with closing(BackupReader(self.backup, *self.buckets)) as reader:
             loader = RecordLoader(self.backup, reader, route_of)
             try:
-                asyncio.run(loader.run(self.cluster, reader.records(), self.backup.records))
+                records = self._expired.handle(reader.records())
+                if self.new_name.startswith(BUCKET_PREFIX):
+                    records = without_table_ttl(records)
+                asyncio.run(loader.run(self.cluster, records, self.backup.records))
             except (Unavailable, KeyboardInterrupt):
                 progress = f"{loader.totals.restored} keys were restored. {self._resume_advice()}"
                 show_message("nothing was replaced" if staged else progress, err=True)
@@ -328,7 +347,7 @@ class BucketRestore:
         return loader
 
     def _resume_advice(self) -> str:
-        if self.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge left out.
+        if self.merge:
             return "To continue, run the same command again"
         return "To finish the restore, run the same command with --replace"
 
@@ -361,12 +380,14 @@ def _losses_in_cluster(backup: Backup, link: Link) -> Iterator[str]:
 def _print_plan(title: str, loaded: list[_LoadedBucket]) -> None:
     for one in loaded:
         effect = f"would be left out: {one.left_out}" if one.left_out else f"would load {keys_text(one.keys)}"
-        show_message(f"{one.bucket}: {effect}")
+        show_message(f"{one.bucket}: {effect}" + (f". {one.expired:,} have expired since" if one.expired else ""))
     click.echo(f"dry run with {title}: nothing was changed")
 
 
 def _print_restore_result(title: str, is_whole: bool, document: _Result) -> None:
     show_message(f"restored {document.keys} keys of {title} in {document.seconds} s")
+    if document.expired:
+        show_message(f"{document.expired} keys have expired since. --expired-ttl restores them")
     if document.deleted_since:
         show_message(f"{document.deleted_since} keys were deleted after the backup, and stay deleted")
     if document.written_since:

@@ -22,12 +22,12 @@ from quorate.base.members import Member
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
-from quorate.cli.exit_codes import INCOMPLETE, NotFound
+from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.s3 import temporary_folder
 from quorate.cli.output.jobs import local_job
 from quorate.cli.output.tables import show_document, show_message
-from quorate.cli.recovery.time_window import parse_second, second_zone_notice
 from quorate.cli.recovery.verification import open_archive, read_selected_records, termination_as_interrupt
+from quorate.cli.selection.time_window import parse_second, second_zone_notice
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT
 from quorate.interface.backups.coverage import buckets_text
 from quorate.interface.backups.history import Interval, NodeHistory, utc_text
@@ -41,7 +41,7 @@ from quorate.server.backups.selection import Selection
 from quorate.server.backups.verdicts import excuse_fragile_buckets, incomplete_buckets
 
 if TYPE_CHECKING:
-    from quorate.server.backups.history.moments import Catalog
+    from quorate.server.backups.history.moments import Catalog, Moment
 
 # ruff: noqa: PLC0415 - `moments` loads RocksDB
 
@@ -100,6 +100,12 @@ def fetch_history(cluster: Cluster) -> HistoryReport | None:
         raise
     except CallerError:  # The node keeps its data in memory.
         return None
+
+
+def current_history(place: Path | ObjectStore, cluster: Cluster) -> HistoryReport | None:
+    """Return None unless the cluster keeps its history in `place`."""
+    history, destination = fetch_history(cluster), str(place.absolute() if isinstance(place, Path) else place)
+    return history if history is not None and history.destination == destination else None
 
 
 def other_destination(cluster: Cluster, destination: str) -> str:
@@ -224,7 +230,7 @@ def verified_moment(
 ) -> Iterator[Backup]:
     """Yield the second `to` as a temporary backup. Unless `is_lax`, refuse one that may lack selected writes.
 
-    The latest second is not refused for fragile buckets. A warning names them, and the command exits with 9.
+    The latest second is not refused for fragile buckets. A warning and `Backup.caveats` name them.
     """
     from quorate.server.backups.history.latest import find_latest
     from quorate.server.backups.history.moments import Moment
@@ -239,17 +245,17 @@ def verified_moment(
     with termination_as_interrupt(), temporary_folder() as folder:
         latest = find_latest(catalog, keys, folder, time.time()) if wanted is None else (wanted, list[str]())
         if latest is None:
-            raise NotFound(f"the history in {place} covers no second. Leave out --to, to restore the latest backup")
+            raise NotFound(f"the history in {place} covers no second. Use --id latest for the latest backup")
         second, caveats = latest
         moment = Moment(catalog, second, keys, folder)
         if wanted is not None and not (is_lax and moment.segments):
             _require_coverage(place, catalog, second, selection)
-        if keys and not all(one.description.key_id for one in moment.segments):
-            show_message("warning: this history is not encrypted, so the key cannot show who wrote it", err=True)
-        show_message(f"restoring the state of {utc_text(second)}", err=True)
+        show_message(f"reading the state of {utc_text(second)}", err=True)
         with local_job("replayed", "segments") as show:
             counts = count()
             backup = moment.build(lambda: show(next(counts), len(moment.segments)))
+        if keys and moment.has_plaintext:
+            _check_plaintext(moment, is_lax)
         for fallback in moment.fallbacks:
             show_message(fallback.replace(f"{folder}/", ""), err=True)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
@@ -262,8 +268,15 @@ def verified_moment(
         for caveat in backup.caveats:
             show_message(f"warning: {caveat}", err=True)
         yield backup
-    if backup.caveats:
-        raise click.exceptions.Exit(INCOMPLETE)
+
+
+def _check_plaintext(moment: Moment, is_lax: bool) -> None:
+    """A second between a change to encryption and the end of its backup has both kinds of file."""
+    problem = "the history is not encrypted, so the key cannot show who wrote it. If you trust it,"
+    if not any(one.description.key_id for one in moment.segments):
+        raise CallerError(f"{problem} leave out --key-file")
+    if not is_lax:
+        raise CallerError(f"a part of {problem} add --incomplete")
 
 
 def _require_coverage(place: Path | ObjectStore, catalog: Catalog, second: int, selection: Selection) -> None:
@@ -291,10 +304,9 @@ def _refusal(place: Path | ObjectStore, backup: Backup, nearest: str) -> Quorate
 
 def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: int | None) -> None:
     """If the target cluster itself keeps this history, have it upload the seconds that are still on its disks."""
-    history, now_s = fetch_history(cluster), int(time.time())
+    history, now_s = current_history(place, cluster), int(time.time())
     second = now_s + 1 if wanted is None else wanted
-    destination = str(place.absolute() if isinstance(place, Path) else place)
-    if history and history.destination == destination and history.latest_complete_s < second <= now_s + 1:
+    if history and history.latest_complete_s < second <= now_s + 1:
         await_second(cluster, second, RECENT_WAIT_S)
 
 
@@ -306,7 +318,7 @@ def _nearest_text(covered: list[tuple[int, int]], second: int) -> str:
     nearest = [last_s for _, last_s in covered if last_s < second][-1:]
     nearest += [first_s for first_s, _ in covered if first_s > second][:1]
     if not nearest:
-        return "It covers no second. Leave out --to, to restore the latest backup"
+        return "It covers no second. Use --id latest for the latest backup"
     return f"The nearest that it covers: {' and '.join(f'--to {utc_text(one)}' for one in nearest)}"
 
 

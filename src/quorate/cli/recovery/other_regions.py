@@ -7,15 +7,16 @@ region. Meanwhile the others refuse the bucket's writes, and are asked for the l
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 
 from quorate.base.errors import Unavailable
 from quorate.base.plain_text import printable
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.member_routes import routed_members
-from quorate.cli.recovery.key_plan import fetch_times
 from quorate.cli.recovery.write_hold import writes_held
+from quorate.cli.selection.cluster_keys import fetch_times
+from quorate.cli.selection.key_sets import in_batches
 from quorate.interface.calls.buckets import ShowBucket
 from quorate.interface.calls.reports import ShowRing
 from quorate.metadata.placement.regions import format_region, regions_storing
@@ -43,7 +44,7 @@ class OtherRegions:
     def warnings(self) -> Iterator[str]:
         if self.names:
             regions = printable(", ".join(map(format_region, self.names)))
-            yield f"bucket '{printable(self._bucket)}' will refuse writes in {regions} while its keys are restored"
+            yield f"bucket '{printable(self._bucket)}' will refuse writes in {regions} while its keys are changed"
 
     @contextmanager
     def writes_refused(self) -> Iterator[None]:
@@ -65,3 +66,16 @@ class OtherRegions:
         """Return the keys that have a later write in another region. Call it within `writes_refused`."""
         found = (one for link in self._links for one in fetch_times(link, self._bucket, times))
         return {key for key, _, written in found if written > times[key]}
+
+
+def guarded_batches(
+    keys: Iterable[tuple[bytes, int]], others: OtherRegions | None, on_outcome: Callable[[bytes, str], None]
+) -> Iterator[list[tuple[bytes, int | None]]]:
+    """Batch keys and the times of their last writes for `CopyKeys` or `DeleteKeys`. A key with a later write in the
+    `others` goes to `on_outcome` instead. Without `others`, the keys are changed whatever their times."""
+    for batch in in_batches(keys):
+        newer = others.written_later(dict(batch)) if others else set()
+        for key in sorted(newer):
+            on_outcome(key, "written_since")
+        if unchanged := [(key, written if others else None) for key, written in batch if key not in newer]:
+            yield unchanged

@@ -37,7 +37,7 @@ from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
 from quorate.values.pages.layout import roots_in
 
-CONCURRENT_BATCHES: Final = 8
+_CONCURRENT_BATCHES: Final = 8
 """The number of batches that are in flight at the same time."""
 _OPEN_BATCHES_MAX: Final = 64
 """Each staged bucket fills a batch of its own, so this bounds the memory."""
@@ -78,12 +78,12 @@ class RecordLoader:
         """The loaded buckets that may hold a DynamoDB table."""
         self._retry_window = RetryWindow()
 
-    def check_sizes(self, consequence: str) -> None:
+    def check_sizes(self) -> None:
         """Raise `CallerError` if records were too large."""
         if self.too_large:
             raise CallerError(
-                f"{self.too_large} records are too large to be restored, {consequence}. Add --incomplete to skip them, "
-                "or choose another backup with --id. `quorate backup list` shows the ids"
+                f"{self.too_large} records are too large to be restored, so nothing was replaced. Add --incomplete "
+                "to skip them, or choose another backup with --id. `quorate backup list` shows the ids"
             )
 
     async def run(
@@ -104,7 +104,7 @@ class RecordLoader:
                     show(self.count + self.too_large + self.skipped)
 
             async with ClusterAccess(*cluster, self._retry_window.attempt_ms, region) as access:
-                await asyncio.gather(*(work() for _ in range(CONCURRENT_BATCHES)))
+                await asyncio.gather(*(work() for _ in range(_CONCURRENT_BATCHES)))
 
     def _batches(self, records: Iterable[StoredRecord]) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int, bool]]:
         """Yield each batch: its commands with their buckets, its number of records, and whether its bucket is

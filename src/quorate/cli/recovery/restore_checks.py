@@ -10,16 +10,18 @@ Feature level 2 wrote no traces, so all its `conflicts=none` buckets count as ha
 
 from __future__ import annotations
 
-import datetime
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
+from quorate.cli.connections.bucket_sizes import fetch_sizes
+from quorate.cli.connections.link import Link
+from quorate.cli.exit_codes import NotFound
 from quorate.cli.output.tables import show_message
+from quorate.cli.recovery.saved_keys import began_ms
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import decode_record
-from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.calls.restores import RestoreTarget
 from quorate.interface.merged_backups import Source
 from quorate.interface.partial_transactions import format_bucket_list
@@ -27,6 +29,7 @@ from quorate.metadata.bucket_epochs import inherited_value, prefix_lengths
 from quorate.metadata.contents import ClusterMetadata
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
+from quorate.server.backups.selection import Selection, buckets_matching
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.registers import encode_register, trace_in
 from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY, is_token_of
@@ -37,13 +40,13 @@ NAMES_SHOWN_MAX: Final = 20
 class SkippedBuckets:
     """Decides which buckets `restore --merge` must skip, and counts the skipped keys.
 
-    `state` is None unless the restore merges. `resumes` is true if the merge continues an interrupted restore.
+    `state` is None unless the restore merges.
     """
 
-    def __init__(self, backed_up: ClusterMetadata, state: RestoreTarget | None, resumes: bool) -> None:
+    def __init__(self, backed_up: ClusterMetadata, state: RestoreTarget | None) -> None:
         self._backed_up_epochs = backed_up.bucket_epochs
         self._read_only_buckets = set(state.read_only if state else ())
-        live = state.live if state and state.cluster_id == backed_up.ring.cluster_id and not resumes else {}
+        live = state.live if state and state.cluster_id == backed_up.ring.cluster_id else {}
         self._live_epochs_by_bucket = {bytes.fromhex(name): epoch for name, epoch in live.items()}
         self._prefix_lengths = prefix_lengths(self._live_epochs_by_bucket)
         self.outlived: set[bytes] = set()
@@ -94,24 +97,29 @@ class SkippedBuckets:
             show_message(f"{self.keys} keys were left out. {advice}", err=True)
 
 
-def check_no_bucket_is_revived(backup: Backup, state: RestoreTarget, bucket: bytes) -> None:
-    """Raise `CallerError` if a resumed restore would load a bucket that was deleted or replaced after the backup.
+def run_checks(*checks: Callable[[], None]) -> None:
+    """Run all `checks`, and raise one `CallerError` with every refusal, so that the operator learns all overrides."""
+    refusals: dict[str, CallerError] = {}
+    for check in checks:
+        try:
+            check()
+        except CallerError as error:
+            refusals[str(error)] = error
+    if refusals:
+        raise next(iter(refusals.values())) if len(refusals) == 1 else CallerError("\nAlso: ".join(refusals))
 
-    The bucket cannot simply be skipped: the interrupted restore may have started after the delete, and would then
-    stay unfinished.
-    """
-    backed_up = backup.newest.cluster()
-    left_out = SkippedBuckets(backed_up, state, resumes=False)
-    names = {bucket} if bucket else backup.buckets
-    if len(names) >= BUCKETS_LISTED_MAX:  # The backup's list of buckets was truncated, so it may have others.
-        names = {*names, *backed_up.bucket_epochs.buckets, *map(bytes.fromhex, state.live)}
-    read_only = state.read_only
-    if found := [name or b"*" for name in sorted(names) if left_out.is_replaced(name) and name.hex() not in read_only]:
-        raise CallerError(
-            f"nothing was restored: deleted keys would return to {format_bucket_list(found)}, deleted or replaced "
-            "after the "
-            "backup. To resume a restore, add --accept-revived-keys. To skip such buckets, leave out --hold-writes"
-        )
+
+def check_buckets(title: str, saved: Collection[bytes], patterns: tuple[bytes, ...], link: Link) -> None:
+    """Refuse a pattern that matches none of the `saved` buckets, and name the matches that only the cluster has."""
+    if len(saved) >= BUCKETS_LISTED_MAX:
+        raise CallerError(f"select fewer than {BUCKETS_LISTED_MAX} buckets with --bucket, and repeat for the others")
+    for pattern in patterns:
+        if not buckets_matching(pattern, saved):
+            raise NotFound(f"{title} has no keys in bucket {pattern.decode(errors='replace')}")
+    if (selection := Selection(patterns)).has_wildcards:
+        present = [name.encode() for name in fetch_sizes(link)[0]]
+        if spared := [name for name in selection.among(present) if name not in saved]:
+            show_message(f"not in the backup, and left unchanged: {format_bucket_list(spared)}", err=True)
 
 
 def check_tombstones_are_kept(
@@ -136,7 +144,7 @@ def check_tombstones_are_kept(
         risk = f"{backup.title} is older than `grace` ({grace_s} s), so keys that were deleted since may return"
     else:
         return set()
-    if not (is_own or (any(one.collected_ms > 1000 * _began_s(backup) for one in states) and has_keys())):
+    if not (is_own or (any(one.collected_ms > began_ms(backup) for one in states) and has_keys())):
         show_message(risk, err=True)
         return set()
     if not may_skip:
@@ -148,7 +156,7 @@ def report_revived_buckets(
     backup: Backup, state: RestoreTarget, loaded: Sequence[bytes], now_s: float, is_empty: Callable[[bytes], bool]
 ) -> None:
     """Name each of the `loaded` buckets that `--accept-revived-keys` may revive, in whole or in part."""
-    replaced = SkippedBuckets(backup.newest.cluster(), state, resumes=False)
+    replaced = SkippedBuckets(backup.newest.cluster(), state)
     has_forgotten = _is_same_cluster(backup, state) and _has_forgotten_buckets(backup, state)
     graces_ms = _graces_ms(state)
     for bucket in loaded:
@@ -157,7 +165,7 @@ def report_revived_buckets(
         elif has_forgotten:
             now = "is empty, and " if is_empty(bucket) else ""
             risk = f"it {now}may have been deleted after the backup. Its keys return"
-        elif 1000 * (now_s - _began_s(backup)) > graces_ms.get(bucket, graces_ms[DEFAULTS]):
+        elif 1000 * now_s - began_ms(backup) > graces_ms.get(bucket, graces_ms[DEFAULTS]):
             risk = "the backup is older than its `grace`, so deleted keys may return"
         else:
             continue
@@ -168,7 +176,7 @@ def has_tombstones_since(backup: Backup, state: RestoreTarget, bucket: bytes, ag
     """True if each backed-up key of `bucket` that was deleted in the last `age_ms` still has a tombstone."""
     if not _is_same_cluster(backup, state) or _has_forgotten_buckets(backup, state) or age_ms > state.grace_ms:
         return False
-    return not SkippedBuckets(backup.newest.cluster(), state, resumes=False).is_replaced(bucket)
+    return not SkippedBuckets(backup.newest.cluster(), state).is_replaced(bucket)
 
 
 def _graces_ms(state: RestoreTarget) -> dict[bytes, int]:
@@ -182,12 +190,8 @@ def _outlived_graces_s(backup: Backup, state: RestoreTarget, now_s: float) -> di
     return {
         name: grace_ms // 1000
         for name, grace_ms in _graces_ms(state).items()
-        if 1000 * (now_s - _began_s(backup)) > grace_ms and (name == DEFAULTS or name in backup.buckets or is_truncated)
+        if 1000 * now_s - began_ms(backup) > grace_ms and (name == DEFAULTS or name in backup.buckets or is_truncated)
     }
-
-
-def _began_s(backup: Backup) -> float:
-    return datetime.datetime.strptime(backup.id, ID_FORMAT).replace(tzinfo=datetime.UTC).timestamp()
 
 
 def _is_same_cluster(backup: Backup, state: RestoreTarget) -> bool:
@@ -267,15 +271,9 @@ class PartialTransactionChecks:
                 "again with --replace"
             )
 
-    def check_merge(self, is_empty: Callable[[bytes], bool], holds_writes: bool) -> None:
+    def check_merge(self, is_empty: Callable[[bytes], bool]) -> None:
         """Check that a merge cannot restore some keys of a transaction while others keep the cluster's values."""
         targets = [self._target or one for one in self._transactional_buckets]
-        if targets and not holds_writes:
-            raise half_applied_error(
-                targets,
-                "Keys that clients write during the restore would keep those values",
-                "leave out --no-hold-writes",
-            )
         if used := [one for one in targets if not is_empty(one)]:
             raise half_applied_error(used, "Existing keys would keep their values", "use --replace instead of --merge")
 

@@ -151,6 +151,11 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
         """The common prefix of the stored keys of all items with this partition key."""
         return collection_prefix(self.item_prefix, partition_key)
 
+    def partition_key_in(self, stored: bytes) -> bytes:
+        """The partition key in the stored key of an item."""
+        begin = len(self.collection_prefix(b""))
+        return stored[begin : begin + int.from_bytes(stored[begin - 2 : begin], "big")]
+
     def key_of(self, item: Item) -> KeyName:
         """The bucket and key under which an item is stored. `item` needs only valid key attributes."""
         return self.bucket, stored_key(self.item_prefix, self.key_schema, item)

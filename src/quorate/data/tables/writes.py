@@ -73,6 +73,8 @@ class Write(NamedTuple):
     """True if an earlier attempt may have been applied."""
     is_insert: bool = False
     """True for PartiQL's `INSERT`, which reports its failed condition as a duplicate item."""
+    last_written: int | None = None
+    """If set, a further condition: the HLC time of the item's last write."""
 
     @property
     def key(self) -> Key:
@@ -379,6 +381,7 @@ class _Transaction:
                     is_met = await long_steps.run(evaluate_in_steps(condition, old or {}))
                 else:
                     is_met = condition is None or is_condition_met(condition, old or {})
+                is_met = is_met and (write.last_written is None or write.last_written == found.context.time)
                 results.append(Written(old, _item_after(write, old, is_met)))
                 errors.append(None)
             except TableError as error:

@@ -41,7 +41,7 @@ Outcome = Literal["restored", "deleted", "written_since", "missing"]
 
 
 async def delete_key(session: Session, key: Key, written: int | None) -> Outcome:
-    """Delete a key that the backup lacks. If `written` is set, it must be the HLC time of the key's last write."""
+    """Delete a key. If `written` is set, it must be the HLC time of the key's last write."""
     present = await session.get_before_write(key)
     if not present.found:
         return "deleted"

@@ -57,6 +57,7 @@ Records = Annotated[
     list[tuple[bytes, bytes]],
     Argument(lambda words: _pairs_of(words, "a key's name and its record"), _format_pairs, _WORDS_MAX),
 ]
+Keys = Annotated[list[bytes], Argument(_parse_keys, list, _WORDS_MAX)]
 TimedKeys = Annotated[list[tuple[bytes, int | None]], Argument(_parse_timed_keys, _format_pairs, _WORDS_MAX)]
 _Count = Annotated[int, integer("a number of records", 0)]
 
@@ -178,21 +179,32 @@ class CheckRows(AdminCall[CheckedRows]):
 class ListTimes(AdminCall[tuple[bytes, list[tuple[bytes, int, int]]]]):
     """Return the next cursor, and a page of keys with their times and own expiry."""
 
-    syntax = "KV.RESTORE LIST bucket cursor"
-    need = Need.ADMIN
+    syntax = "KV.RESTORE LIST bucket cursor [prefix]"
+    need = Need.READ
     replies_with_json = False
     bucket: BucketName
     cursor: Bytes
+    prefix: Bytes = b""
 
 
 class ReadTimes(AdminCall[list[tuple[int, int]]]):
     """Return for each key 1 if it exists, and its time."""
 
     syntax = "KV.RESTORE TIMES bucket keys..."
+    need = Need.READ
+    replies_with_json = False
+    bucket: BucketName
+    keys: Keys
+
+
+class ReadStates(AdminCall[list[tuple[int, int, bytes]]]):
+    """Return for each key its time, its own expiry, and a digest of its value."""
+
+    syntax = "KV.RESTORE STATES bucket keys..."
     need = Need.ADMIN
     replies_with_json = False
     bucket: BucketName
-    keys: Annotated[list[bytes], Argument(_parse_keys, list, _WORDS_MAX)]
+    keys: Keys
 
 
 class CopyKeys(AdminCall[list[bytes]]):

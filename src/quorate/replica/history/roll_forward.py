@@ -22,6 +22,7 @@ from quorate.replica.registers.messages import Entry
 from quorate.replica.registers.tail_store import PREFIX
 from quorate.storage.documents import strip_checksum
 from quorate.storage.envelope import digest_of, pack, unpack
+from quorate.values.pages.page_set import PAGE_KEY_PREFIX
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.registers.registers import merge_encoded
 
@@ -58,6 +59,25 @@ def replay(store: ReplayedStore, route: Route, second: int, steps_of: Callable[[
             raise DamagedRecord(f"the segment {segment.name} ends early")
 
 
+def records_in(step: Step) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the storage key and record of each write in `step`, also from hints and tails. A removed record, or that of
+    a hint, is empty. Raises `DamagedRecord`."""
+    for key, stored in step.rows[Space.DATA].items():
+        if not key.startswith(PAGE_KEY_PREFIX):
+            yield key, b"" if stored is None else unpack(key, stored)[2]
+    yield from ((key[2:], b"") for key in step.rows[Space.HINTS] if not key[2:].startswith(PAGE_KEY_PREFIX))
+    for key, stored in step.rows[Space.META].items():
+        if stored is not None and key.startswith(PREFIX) and key[len(PREFIX) :].partition(b" ")[2]:
+            yield from msgspec.msgpack.decode(_checked_row(stored), type=Entry).records.items()
+
+
+def _checked_row(stored: bytes) -> bytes:
+    raw = strip_checksum(stored)
+    if raw is None:
+        raise DamagedRecord("the log of a replica group is damaged")
+    return raw
+
+
 class StoredTail:
     def __init__(self) -> None:
         self.last = NO_BALLOT
@@ -70,9 +90,7 @@ def read_tails(store: ReplayedStore) -> dict[tuple[int, ...], StoredTail]:
     tails: dict[tuple[int, ...], StoredTail] = {}
     for key, stored in store.scan(Space.META, PREFIX, prefix_end(PREFIX)):
         name, _, number = key[len(PREFIX) :].partition(b" ")
-        tail, raw = tails.setdefault(tuple(map(int, name.split(b","))), StoredTail()), strip_checksum(stored)
-        if raw is None:
-            raise DamagedRecord("the log of a replica group is damaged")
+        tail, raw = tails.setdefault(tuple(map(int, name.split(b","))), StoredTail()), _checked_row(stored)
         if not number:  # The state's row comes before those of the entries.
             _, tail.last, tail.applied = msgspec.msgpack.decode(raw, type=tuple[Ballot, Ballot, int])
             continue

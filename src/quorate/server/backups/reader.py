@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import cache, lru_cache, partial
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -98,9 +99,9 @@ def _open_part(backup: Backup, node: str) -> Snapshot:
 
 
 class BackupReader:
-    """The records of `backup`, or of some `buckets` or `keys` in it. Raises `StorageError`. Close it after use."""
+    """The records of `backup`, or of some `buckets` in it. Raises `StorageError`. Close it after use."""
 
-    def __init__(self, backup: Backup, *buckets: bytes, keys: Iterable[KeyName] = ()) -> None:
+    def __init__(self, backup: Backup, *buckets: bytes) -> None:
         self._ring = backup.newest.cluster().ring
         self.partitions = self._ring.partitions
         self.damaged = 0
@@ -108,7 +109,6 @@ class BackupReader:
         self.gaps: dict[str, list[Gap]] = {node: [] for node in backup.readable}
         self._bucket_epochs = backup.newest.cluster().bucket_epochs
         self._buckets = [self._bucket_epochs.live(bucket) for bucket in buckets if bucket]
-        self._keys = sorted(self._storage_key_of((self._bucket_epochs.live(bucket), key)) for bucket, key in keys)
         self._newest_bucket_table = backup.newest.cluster().read_table()
         self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: _open_part(backup, node) for node in backup.readable}
@@ -120,12 +120,22 @@ class BackupReader:
     def records(self) -> Iterator[StoredRecord]:
         """Yield the storage key and record of each key, skipping buckets that were deleted or replaced. The storage key
         has the bucket's name without its epoch."""
+        return self._merge_parts(self._scan_part)
+
+    def records_of(self, bucket: bytes, keys: Iterable[bytes]) -> Iterator[StoredRecord]:
+        """Like `records`, for a few distinct keys. They come in the order of their storage keys."""
+        stored = self._bucket_epochs.live(bucket)
+        return self._merge_parts(partial(self._look_up, sorted(self._storage_key_of((stored, key)) for key in keys)))
+
+    def _merge_parts(
+        self, read: Callable[[str, Space, bytes], Iterable[tuple[bytes, bytes]]]
+    ) -> Iterator[StoredRecord]:
         resolves = cache(self._is_last_write_wins)
         body_of = lru_cache(_COMMIT_RECORDS_CACHED)(self._body_of)
         streams = []
         for node in self._snapshots:
-            streams.append(self._intact_records(node, Space.DATA, b""))
-            streams += [self._intact_records(node, Space.HINTS, replica) for replica in self._hinted_replicas(node)]
+            for space, start in [(Space.DATA, b""), *[(Space.HINTS, one) for one in self._hinted_replicas(node)]]:
+                streams.append(self._intact_records(node, space, read(node, space, start)))
         prefix = named = b""
         is_live = shows_one = False
         for key, body in merged_records(streams, self._is_register, self._merge_records):
@@ -166,6 +176,11 @@ class BackupReader:
     def pages(self, body: bytes) -> Iterator[bytes]:
         """Yield the encoded pages of the record that `records` has just yielded, children first."""
         return self._stored_pages.pages_under(self._pages, roots_in(body))
+
+    @property
+    def page_set(self) -> PageSet:
+        """The pages of the large collection that `records` has just yielded."""
+        return self._pages
 
     def _without_duplicate_retries(self, key: bytes, body: bytes, shows_one: bool) -> bytes:
         """Hide siblings that are duplicates of a retried write.
@@ -238,16 +253,30 @@ class BackupReader:
             yield first[0][:2]
             start = prefix_end(first[0][:2])
 
-    def _intact_records(self, node: str, space: Space, prefix: bytes) -> Iterator[StoredRecord]:
-        """Yield the intact records under `prefix` in the part of `node`, and record the gaps."""
-        snapshot, note, has_hints = self._snapshots[node], partial(self._record_gap, node), space == Space.HINTS
-        for start, end in self._key_ranges():
-            for key, stored in readable_pairs(snapshot, space, prefix + start, prefix + end, note):
-                try:
-                    yield _hint_as_record(key, stored) if has_hints else (key, unpack(key, stored)[2])
-                except DamagedRecord as error:
-                    note(Gap(space, key, key + b"\0"))
-                    log.warning("%s", error)
+    def _scan_part(self, node: str, space: Space, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        snapshot, note = self._snapshots[node], partial(self._record_gap, node)
+        ranges = self._key_ranges()
+        return chain.from_iterable(
+            readable_pairs(snapshot, space, prefix + one, prefix + end, note) for one, end in ranges
+        )
+
+    def _look_up(self, keys: list[bytes], node: str, space: Space, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for key in [prefix + one for one in keys]:
+            try:
+                if (stored := self._snapshots[node].get(space, key)) is not None:
+                    yield key, stored
+            except DamagedRecord:
+                self._record_gap(node, Gap(space, key, key + b"\0"))
+
+    def _intact_records(self, node: str, space: Space, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[StoredRecord]:
+        """Yield the intact records among the `pairs` from the part of `node`, and record the others as gaps."""
+        has_hints = space == Space.HINTS
+        for key, stored in pairs:
+            try:
+                yield _hint_as_record(key, stored) if has_hints else (key, unpack(key, stored)[2])
+            except DamagedRecord as error:
+                self._record_gap(node, Gap(space, key, key + b"\0"))
+                log.warning("%s", error)
 
     def _record_gap(self, node: str, gap: Gap) -> None:
         self.damaged += 1
@@ -257,9 +286,7 @@ class BackupReader:
             gaps[:] = [Gap(Space.DATA, b"", END)]
 
     def _key_ranges(self) -> Iterator[tuple[bytes, bytes]]:
-        if self._keys:
-            yield from ((key, key + b"\0") for key in self._keys)
-        elif not self._buckets:
+        if not self._buckets:
             yield b"", PAGE_KEY_PREFIX
         else:
             for partition in range(self.partitions):
@@ -368,14 +395,37 @@ def read_records(
         with closing(BackupReader(backup)) as reader:
             buckets = selection.among(reader.bucket_names())[:BUCKETS_LISTED_MAX] or buckets
         gaps = reader.gaps  # A matching bucket may be hidden in them.
-    with closing(BackupReader(backup, *buckets, keys=selection.keys)) as reader:
-        _count_records(backup, reader, on_progress)
+    with closing(BackupReader(backup, *buckets)) as reader:
+        if selection.reads_by_key:
+            _note_buckets(backup, reader, selection)
+        else:
+            _count_records(backup, reader, on_progress)
         if buckets and any(trace & ACROSS_BUCKETS for trace in backup.traces.values()):
             backup.unselected_sharing = _buckets_sharing_transactions(backup, reader) - set(buckets)
-    backup.gaps = {node: gaps.get(node, []) + found for node, found in reader.gaps.items()}
+    backup.gaps = gaps
+    note_gaps(backup, reader)
+
+
+def note_gaps(backup: Backup, reader: BackupReader) -> None:
+    """Add the ranges that `reader` could not read to those of `backup`."""
+    known = backup.gaps or {}
+    backup.gaps = {node: list(dict.fromkeys(known.get(node, []) + found)) for node, found in reader.gaps.items()}
     for node, found in backup.gaps.items():
         if found:
             backup.problems.setdefault(node, f"its store is damaged: {len(found)} ranges of keys are unreadable")
+
+
+def _note_buckets(backup: Backup, reader: BackupReader, selection: Selection) -> None:
+    """Store in `backup` what is known about the selected buckets without reading their records."""
+    table, epochs = backup.newest.cluster().read_table(), backup.newest.cluster().bucket_epochs
+    all_before = max(part.noted_traces().all_before for part in backup.readable.values())
+    names = reader.bucket_names()
+    buckets = selection.among(names) if selection.patterns else sorted(names)
+    backup.buckets = set(buckets[:BUCKETS_LISTED_MAX])
+    backup.traces = dict.fromkeys(sorted(_buckets_sharing_transactions(backup, reader) & backup.buckets), ANY)
+    backup.untraced = {
+        one for one in buckets if epochs.entry(one).live < all_before and table.properties(one).uses_consensus
+    }
 
 
 def _count_records(backup: Backup, reader: BackupReader, on_progress: Callable[[int, int | None], None]) -> None:

@@ -6,18 +6,16 @@ from collections.abc import Collection
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from quorate.values.intent_types import KeyName
-
 
 class Selection(NamedTuple):
     patterns: tuple[bytes, ...] = ()
     """Names of buckets, which may have a shell's wildcards. Empty for all buckets."""
-    keys: tuple[KeyName, ...] = ()
-    """If not empty, only these keys. `patterns` then has the exact names of their buckets."""
+    reads_by_key: bool = False
+    """True if only some keys of these buckets will be read. They are then not all checked and counted first."""
 
     @property
     def has_wildcards(self) -> bool:
-        return not self.keys and any(sign in pattern for pattern in self.patterns for sign in b"*?[")
+        return any(sign in pattern for pattern in self.patterns for sign in b"*?[")
 
     def among(self, buckets: Collection[bytes]) -> list[bytes]:
         """Return the `buckets` that match a pattern, sorted."""

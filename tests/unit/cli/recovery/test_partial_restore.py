@@ -17,14 +17,12 @@ from quorate.cli.recovery import record_loader
 from quorate.cli.recovery.restore_checks import (
     PartialTransactionChecks,
     SkippedBuckets,
-    check_no_bucket_is_revived,
     check_tombstones_are_kept,
     report_revived_buckets,
 )
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.interface.calls.restores import RestoreTarget
 from quorate.server.backups.parts import Backup, Part
-from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 from quorate.values.transactions.traces import ANY, WRITTEN
 from tests.support.clusters.bootstrap_cluster import set_bucket
 from tests.support.clusters.membership_cluster import MembershipCluster
@@ -49,7 +47,7 @@ def check_regional_restore(regions: set[str], traces: dict[bytes, int], copied: 
     }
     backup = Backup("id", Path(), parts, {}, traces=traces)
     PartialTransactionChecks(
-        backup, b"", SkippedBuckets(metadata, typed(RestoreTarget, state), resumes=False), accepted=False
+        backup, b"", SkippedBuckets(metadata, typed(RestoreTarget, state)), accepted=False
     ).check_backup()
 
 
@@ -82,7 +80,7 @@ def backup_and_state(**more: Any) -> tuple[Backup, RestoreTarget]:
 
 def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_keys() -> None:
     backup, _ = backup_and_state(traces={b"bank": WRITTEN})
-    left_out = SkippedBuckets(backup.newest.cluster(), None, resumes=False)
+    left_out = SkippedBuckets(backup.newest.cluster(), None)
     whole = PartialTransactionChecks(backup, b"copy", left_out, accepted=False)
     assert whole.must_be_whole(b"bank") and not whole.must_be_whole(b"carts")
     whole.check_result(0)
@@ -93,7 +91,7 @@ def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_
 
 def check_table_restore(new_name: bytes, *unselected: bytes) -> None:
     backup, _ = backup_and_state(traces={b"dynamodb.orders": ANY}, unselected_sharing=set(unselected))
-    left_out = SkippedBuckets(backup.newest.cluster(), None, resumes=False)
+    left_out = SkippedBuckets(backup.newest.cluster(), None)
     PartialTransactionChecks(backup, new_name, left_out, accepted=False).check_backup()
 
 
@@ -177,21 +175,6 @@ def test_the_override_names_each_bucket_that_it_may_revive(changes, named, capfd
     assert [name for name in ("carts", "users") if name in shown] == named
 
 
-def test_a_resumed_merging_restore_revives_no_deleted_bucket() -> None:
-    backup, state = backup_and_state(buckets={b"carts", b"kept"})
-    check_no_bucket_is_revived(backup, state, b"")
-    deleted = replace(state, live={"": 0, b"carts".hex(): 7, b"later".hex(): 8})
-    check_no_bucket_is_revived(backup, deleted, b"kept")
-    check_no_bucket_is_revived(backup, replace(deleted, cluster_id="another"), b"")
-    check_no_bucket_is_revived(backup, replace(deleted, read_only=[b"carts".hex()]), b"")
-    for bucket in (b"", b"carts"):
-        with pytest.raises(CallerError, match=r"to bucket 'carts', .* --accept-revived-keys"):
-            check_no_bucket_is_revived(backup, deleted, bucket)
-    backup.buckets = {b"%d" % number for number in range(BUCKETS_LISTED_MAX)}
-    with pytest.raises(CallerError, match="'carts'"):
-        check_no_bucket_is_revived(backup, deleted, b"")
-
-
 def test_a_record_that_is_too_large_fails_the_restore(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -205,4 +188,4 @@ def test_a_record_that_is_too_large_fails_the_restore(
     assert [count for _, count, _ in loader._batches(records)] == [1]
     assert "b:large" in capfd.readouterr().err
     with pytest.raises(CallerError, match="--incomplete"):
-        loader.check_sizes("so they are missing")
+        loader.check_sizes()

@@ -15,5 +15,5 @@ def test_a_merging_restore_skips_buckets_that_were_flushed_after_the_backup():
     backed_up = node.view.metadata
     cluster.call(partial(node.admin.flush_buckets, [wildcard_name(b"app")], spared=[b"app-kept"]))
     state = cluster.call(partial(node.admin.restores.begin, b"", 0))
-    left_out = SkippedBuckets(backed_up, state, resumes=False)
+    left_out = SkippedBuckets(backed_up, state)
     assert list(filter(left_out.is_replaced, [b"app", b"apple", b"app-kept", b"other"])) == [b"app", b"apple"]

@@ -7,7 +7,7 @@ import time
 import click
 import pytest
 
-from quorate.cli.recovery.time_window import parse_second, parse_window, second_zone_notice, zone_notice
+from quorate.cli.selection.time_window import parse_second, parse_window, second_zone_notice, zone_notice
 
 NOW_S = 1_800_000_000
 
@@ -50,3 +50,24 @@ def test_a_time_from_the_logs_takes_its_date_from_utc(in_tokyo):
     times = ("20:05Z", "20:30Z")
     assert parse_window(*times, expected.end_ms / 1000 + 60) == expected
     assert not zone_notice(times, expected)
+
+
+@pytest.mark.parametrize(
+    "text", ["2026-12-23 16.59", "2026-12-23T16:59.30", "16:59.30", "16:59,30", "20261223T1659.5Z"]
+)
+def test_a_dot_in_place_of_a_colon_is_refused(text):
+    with pytest.raises(click.UsageError):
+        parse_second(text, NOW_S)
+
+
+@pytest.mark.parametrize("start", ["2027-01-15T07:00:00.25Z", "7:00:00.25Z", "20270115T070000,25Z"])
+def test_a_second_may_have_a_fraction(start):
+    assert parse_window(start, "now", NOW_S).seconds == (NOW_S - 3_600, NOW_S)
+
+
+def test_a_time_of_day_is_the_latest_such_time():
+    assert parse_window("23:50Z", "00:10Z", NOW_S) == parse_window("2027-01-14T23:50Z", "2027-01-15T00:10Z", NOW_S)
+    assert parse_window("07:50Z", "08:10Z", NOW_S) == parse_window("10m", "now", NOW_S)
+    assert parse_second("08:01Z", NOW_S) == NOW_S + 60 - 86_400
+    with pytest.raises(click.UsageError):
+        parse_window("07:50Z", "07:40Z", NOW_S)

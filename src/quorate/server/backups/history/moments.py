@@ -106,9 +106,15 @@ class Moment:
         self._keys = keys
         self._routes = list(catalog.routes(second))
         self.segments = [segment for _, _, route in self._routes for segment in route.segments]
+        self._has_plain_base = False
         self.fallbacks: list[str] = []
         """A message for each damaged base that an earlier one has replaced."""
         self._backup = Backup(time.strftime(ID_FORMAT, time.gmtime(second)), folder, {}, {}, moment=utc_text(second))
+
+    @property
+    def has_plaintext(self) -> bool:
+        """True if `build` has used a file that is not encrypted."""
+        return self._has_plain_base or not all(one.description.key_id for one in self.segments)
 
     def build(self, on_segment: Callable[[], None]) -> Backup:
         """Raises `CallerError` for a missing key, and `StorageError` if the temporary folder fails."""
@@ -172,6 +178,7 @@ class Moment:
         unseal_backup(base, self._keys)
         if base.key is not None and not all(one.description.key_id for one in route.segments):
             raise DamagedRecord(f"backup {base.id} is encrypted, but a segment after it is not")
+        self._has_plain_base |= base.key is None
         is_in_place = isinstance(archive, BackupFolder) and base.key is None
         if not is_in_place:
             fetch_backup(archive, base, self._backup.path, lambda size: None)

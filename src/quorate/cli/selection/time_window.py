@@ -1,10 +1,10 @@
-"""The times of `restore --written-between` and `restore --to`."""
+"""The times of `--written-between` and `--to`."""
 
 from __future__ import annotations
 
 import re
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from datetime import time as time_of_day
 from typing import Final, NamedTuple
 
@@ -15,6 +15,8 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.interface.backups.history import utc_text
 
 _UNIX_SECONDS: Final = re.compile(r"[0-9]{10}(\.[0-9]+)?")
+_DOT_BEFORE_SECONDS: Final = re.compile(r"(?<![0-9]{6})(?<![0-9]:[0-9]{2}:[0-9]{2})[.,]")
+"""Python would read 16.59 as 16:00 and a fraction of a second."""
 _YEAR_9999_S: Final = 253_370_764_800
 
 
@@ -28,6 +30,11 @@ class TimeWindow(NamedTuple):
         start, end = (datetime.fromtimestamp(one // 1000, UTC).astimezone().isoformat() for one in self)
         return f"between {start} and {end}"
 
+    @property
+    def seconds(self) -> tuple[int, int]:
+        """The seconds of a history that enclose it."""
+        return self.start_ms // 1000, -(-self.end_ms // 1000)
+
     def ends_before(self, hlc_time: int) -> bool:
         return self.end_ms < hlc_time >> LOGICAL_BITS
 
@@ -38,7 +45,10 @@ class TimeWindow(NamedTuple):
 def parse_window(start: str, end: str, now_s: float) -> TimeWindow:
     """Raises `UsageError` if a time is malformed, or the window is empty."""
     start_s = _parse_time(start, now_s)
-    end_s = min(_parse_time(end, now_s), now_s)
+    end_s = _parse_time(end, now_s)
+    if end_s <= start_s:  # A time of day may be later today.
+        end_s = _parse_time(end, now_s, may_be_yesterday=False)
+    end_s = min(end_s, now_s)
     if not 0 <= start_s < end_s:
         raise click.UsageError(
             "--written-between needs a FROM in the past, and before TO. A time without a zone is local time"
@@ -76,10 +86,10 @@ def _assumed_zone_text(second: int, meaning: str) -> str:
 
 def _lacks_zone(text: str) -> bool:
     is_written = text != "now" and duration_in_seconds(text) == text and not _UNIX_SECONDS.fullmatch(text)
-    return is_written and _parse_written_time(text, time.time()).tzinfo is None
+    return is_written and _parse_written_time(text, time.time(), False).tzinfo is None
 
 
-def _parse_time(text: str, now_s: float) -> float:
+def _parse_time(text: str, now_s: float, may_be_yesterday: bool = True) -> float:
     if text == "now":
         return now_s
     if (ago_s := duration_in_seconds(text)) != text:
@@ -87,18 +97,21 @@ def _parse_time(text: str, now_s: float) -> float:
     if _UNIX_SECONDS.fullmatch(text):
         return float(text)
     try:
-        return _parse_written_time(text, now_s).timestamp()
+        return _parse_written_time(text, now_s, may_be_yesterday).timestamp()
     except (ValueError, OverflowError):
         raise click.UsageError(
             f"{text!r} is not a time. Use 2026-12-23T16:15:00Z, 16:15, Unix seconds, an age such as 90m, or now"
         ) from None
 
 
-def _parse_written_time(text: str, now_s: float) -> datetime:
-    """A time without a date is today, in the time's own zone."""
+def _parse_written_time(text: str, now_s: float, may_be_yesterday: bool) -> datetime:
+    """A time without a date is today in the time's own zone, or yesterday if it has not come yet."""
     if text[1:2] == ":":
         text = f"0{text}"
+    if _DOT_BEFORE_SECONDS.search(text):
+        raise ValueError(text)
     if text[2:3] != ":":
         return datetime.fromisoformat(text)
     of_day = time_of_day.fromisoformat(text)
-    return datetime.combine(datetime.fromtimestamp(now_s, UTC).astimezone(of_day.tzinfo), of_day)
+    today = datetime.combine(datetime.fromtimestamp(now_s, UTC).astimezone(of_day.tzinfo), of_day)
+    return today - timedelta(days=1) if may_be_yesterday and today.timestamp() > now_s else today

@@ -1,0 +1,1 @@
+"""Compares, restores and deletes selected keys."""

@@ -1,0 +1,44 @@
+"""Finds the keys that were written between two seconds, by reading only the segments of that time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+
+from quorate.base.keyspace import bucket_name, split_storage_key
+from quorate.interface.backups.history import Segment
+from quorate.replica.history.roll_forward import records_in
+from quorate.server.backups.encryption import BackupKey
+from quorate.server.backups.history.moments import Catalog
+from quorate.server.backups.history.segment_reader import SegmentReader
+from quorate.values.intent_types import KeyName
+from quorate.values.registers.registers import pending_in
+
+
+def written_keys(
+    catalog: Catalog, after_s: int, last_s: int, keys: Sequence[BackupKey], scratch: Path
+) -> Iterator[KeyName]:
+    """Yield each key whose record may differ between two seconds, often several times. The history must cover all
+    seconds in between. Raises `DamagedRecord`."""
+    for folder, found in catalog.segments.items():
+        segments = [one for one in found if one.last_s > after_s and _follows_s(one) < last_s]
+        with closing(SegmentReader(catalog.files, folder, keys, scratch, segments)) as reader:
+            for step in (step for one in segments for step in reader.steps(one)):
+                for stored_key, body in records_in(step) if step.second > after_s else ():
+                    yield from _keys_decided_by(stored_key, body)
+                if step.second >= last_s:
+                    break
+
+
+def _follows_s(segment: Segment) -> int:
+    origin = segment.description.origin
+    return segment.after_s if origin is None else origin.second
+
+
+def _keys_decided_by(stored_key: bytes, body: bytes) -> Iterator[KeyName]:
+    """The commit of a transaction changes the values of its other keys, even before their records change."""
+    _, bucket, key = split_storage_key(stored_key)
+    yield bucket_name(bucket), key
+    if (pending := pending_in(body)) is not None:
+        yield from ((bucket_name(other), name) for commit in pending.commit_records for other, name in commit.keys)
