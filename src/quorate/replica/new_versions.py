@@ -141,6 +141,8 @@ def yielding_outcome(
     latest = latest_shared_time(record)
     if first is not None:
         own = decode_record(first.body).siblings[0]
+        if own.kind == TOMBSTONE and own.operation in first.told.ended:
+            return None  # A rival delete may have counted the key, so this one must not succeed.
         shared_time = own.time if has_shared_time(own) else 0
         latest = max(latest, shared_time_in(first.told.ended, first.told.time))
     if record is None or not 0 < shared_time < latest:

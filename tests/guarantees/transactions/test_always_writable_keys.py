@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.base.feature_level import LEVEL_0_16
+from quorate.dynamo.quorum.messages import Write
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.redis_cluster import RedisCluster, drop, hold_back
 from tests.support.protocols.cluster_client import ClusterClient, session_of
@@ -96,6 +97,32 @@ def test_only_one_of_two_racing_deletes_finds_each_key() -> None:
     cluster.call(1, WRITES["mset"][0][0])
     clients = [start(cluster, node, [f"DEL {ALL} b:absent"]) for node in (1, 2, 3)]
     assert sum(client.reply() for client in clients) == len(KEYS)
+
+
+@each_always_writable_kind
+@pytest.mark.parametrize("rival", ["DEL b:0", "DEL b:0 b:absent"])
+def test_a_key_counts_once_if_its_coordinator_stalls_in_a_delete_of_several(conflicts: str, rival: str) -> None:
+    cluster = RedisCluster(f"conflicts={conflicts}")
+    (coordinator, other, _), _ = cluster.preference_list(b"0")
+    cluster.call(1, "SET b:0 v; wait 10; PING")
+    transmit, held = cluster.transmit, []
+
+    def stall_from_first_write(sender: int, target: int, message: Any) -> None:
+        is_write = isinstance(message, Write) and message.key.endswith(b"0")
+        if coordinator in (sender, target) and (held or is_write):
+            held.append((sender, target, message))
+        else:
+            transmit(sender, target, message)
+
+    cluster.transmit = stall_from_first_write
+    stalled = start(cluster, coordinator, ["DEL b:0 b:absent"])
+    cluster.run_until(lambda: held)
+    assert start(cluster, other, [rival]).reply() == 1
+    cluster.transmit = transmit
+    for sent in held:
+        transmit(*sent)
+    assert stalled.reply() != 1
+    assert cluster.call(other, "GET b:0") is None
 
 
 @pytest.mark.parametrize("write", ["mset", "del"])

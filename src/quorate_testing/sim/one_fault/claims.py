@@ -27,6 +27,7 @@ _INCREMENTS: Final = ("INCR {key}", "INCRBYFLOAT {key} 0.5", "HINCRBY {key} f 1"
 _ADDITIONS: Final = ("SADD {key} {n}", "HSET {key} {n} v", "ZADD {key} 1 {n}", "ZADD {key} NX 1 {n}")
 _SETUP_BY_REMOVAL: Final = {
     "DEL {key}{n}": "SET {key}{n} v",
+    "DEL {key}{n} {key}absent": "SET {key}{n} v",
     "UNLINK {key}{n}": "SADD {key}{n} m",
     "SREM {key} {n}": "SADD {key} {n}",
     "HDEL {key} {n}": "HSET {key} {n} v",

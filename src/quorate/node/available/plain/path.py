@@ -93,6 +93,8 @@ class PlainPath(Path):
                 self._move_to_merging_path(put, request)
                 return
             # 5. Add the new version, unless an earlier attempt has.
+            if request.shared_time and request.delete:
+                request = with_id(node, request)  # Replicas then report a rival delete (`second_round`).
             if request.forward_id:
                 request = as_attempt(node, put, request, found.record)
             if request.shared_time and request.delete and not request.repeated:
