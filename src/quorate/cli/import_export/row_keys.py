@@ -12,6 +12,8 @@ from typing import Any
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_key
 
+_EXTENDED_JSON_IDS = ("$oid", "$uuid", "$numberInt", "$numberLong")
+
 
 def key_fields(key_field: str, present: Container[str] = ()) -> list[str]:
     """Split `--key` at its commas, unless one of the `present` fields has that whole name."""
@@ -31,7 +33,7 @@ def key_of(document: dict[str, Any], key_field: str) -> bytes:
 def _key_part(document: dict[str, Any], field: str) -> bytes:
     if field not in document:
         raise CallerError(f"the row has no field '{field}'. Check --key")
-    named = document[field]
+    named = _unwrap_extended_json(document[field])
     if isinstance(named, bool) or not isinstance(named, str | int):
         raise CallerError(f"field '{field}' must be text or an integer to be a key")
     if named == "":
@@ -40,3 +42,10 @@ def _key_part(document: dict[str, Any], field: str) -> bytes:
         return str(named).encode()
     except UnicodeEncodeError:
         raise CallerError(f"field '{field}' is not valid Unicode") from None
+
+
+def _unwrap_extended_json(value: Any) -> Any:
+    """Return the text of an id as mongoexport writes it, such as {"$oid": "65a1…"}. Other values stay as they are."""
+    if isinstance(value, dict) and len(value) == 1 and next(iter(value)) in _EXTENDED_JSON_IDS:
+        return next(iter(value.values()))
+    return value

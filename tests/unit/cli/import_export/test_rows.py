@@ -57,6 +57,14 @@ def test_json_rows_keep_their_bytes() -> None:
     )
 
 
+def test_the_ids_of_mongoexport_are_keys_and_stay_in_the_value() -> None:
+    ids = [{"$oid": "65a1f0c2e4b0a1b2c3d4e5f6"}, {"$numberLong": "7"}, {"$oid": {}}, {"$oid": "a", "b": 1}, {"c": "d"}]
+    lines = [json.dumps({"_id": one}).encode() for one in ids]
+    rows = list(open_rows(Path("f.json"), io.BytesIO(b"\n".join(lines)), "_id"))
+    stored = [(row.key, row.values[0].data) for row in rows if isinstance(row, Row)]
+    assert (len(rows), stored) == (5, [(b"65a1f0c2e4b0a1b2c3d4e5f6", lines[0]), (b"7", lines[1])])
+
+
 def test_invalid_json_rows_are_rejected_by_line_number_and_the_import_continues() -> None:
     text = (
         b'{"id": 7}\n\nnot json\n[1]\n"x"\n{"no": 1}\n{"id": true}\n{"id": null}\n{"id": ""}\n{"id": "%b"}\n'
