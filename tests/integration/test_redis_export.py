@@ -260,7 +260,7 @@ def test_an_export_reports_what_redis_cannot_hold(quorate, start_redis, copy):
     assert (code, rejected_keys(result), redis.exists("carts:ann", "session")) == (1, {"carts:ann", "session"}, 0)
     assert (redis.get("carts:count"), redis.hgetall("carts:totals")) == (b"5", {b"milk": b"2"})
     assert rejected_keys(copy(port, "--latest-sibling")[1]) == {"session"}
-    assert redis.get("carts:ann") == quorate.get("carts:ann")
+    assert redis.get("carts:ann") == quorate.execute_command("KV.GET", "carts:ann")[1][-1][0]
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])

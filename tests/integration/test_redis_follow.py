@@ -13,6 +13,9 @@ from pathlib import Path
 import pytest
 from redis import Redis, RedisCluster
 
+from quorate.cli.import_export.redis import copier, follower
+from quorate.cli.import_export.redis.source import Source
+from quorate.cli.main import run
 from tests.integration.redis_servers import store_every_type
 from tests.support.processes.certificates import Authority
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, clusters
@@ -275,7 +278,7 @@ def test_a_redis_that_requires_tls_is_followed_across_a_lost_connection(start_re
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", VERSIONS)
-@pytest.mark.parametrize("event", ["nothing", "a full resync", "a lost primary"])
+@pytest.mark.parametrize("event", ["nothing", "a full resync", "a lost primary", "a promotion"])
 def test_a_replica_is_followed_only_while_it_has_its_primary(start_redis, importer, program, event):
     options = ("--repl-ping-replica-period", "1", "--repl-diskless-sync-delay", "0")
     primary, port = start_redis(*options, program=program)
@@ -290,15 +293,17 @@ def test_a_replica_is_followed_only_while_it_has_its_primary(start_redis, import
         primary.mset({"b": "other", "c": 3})
         replica.replicaof("127.0.0.1", port)
         eventually("the replica has the new keys", lambda: primary.execute_command("WAIT", 1, 100))
+    if event == "a promotion":
+        replica.replicaof("NO", "ONE")
     primary.set("last", 1)
     if event == "a lost primary":
         primary.shutdown(nosave=True)
     code, result = importer.finish()
-    if event == "nothing" or code == 0:
-        assert code == 0 and event != "a lost primary"
+    if event == "nothing":
+        assert code == 0
         assert contents(connect(importer.port), [b"brief"]) == contents(primary, [b"brief"])
     else:
-        assert "replica" in result
+        assert code != 0 and "replica" in result and connect(importer.port).exists("list")
 
 
 @pytest.mark.slow
@@ -312,3 +317,92 @@ def test_an_eviction_fails_the_move(start_redis, importer, program):
     assert redis.info("stats")["evicted_keys"]
     code, log = importer.wait()
     assert code == 1 and "evict" in log
+
+
+@pytest.mark.parametrize("ending", ["SIGTERM", "SIGHUP", "a closed pipe"])
+def test_a_termination_or_a_closed_pipe_finishes_the_move(start_redis, importer, tmp_path, ending):
+    redis, port = start_redis()
+    redis.xadd("jobs", {"id": 1})
+    command = [Path(sys.executable).parent / "quorate", "import", f"redis://127.0.0.1:{port}", "--follow"]
+    process = importer.process = subprocess.Popen(
+        [*command, "--node", f"127.0.0.1:{importer.port}"],
+        cwd=tmp_path,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),  # noqa: PLW1509 - `nohup` may run the tests
+    )
+    assert any(b"Ctrl-C" in line for line in process.stdout)
+    redis.xgroup_create("jobs", "workers", "0")  # Only the end of the move copies this.
+    if ending == "a closed pipe":
+        process.stdout.close()
+        process.stdout = None
+        redis.swapdb(8, 9)  # The import reports this.
+    else:
+        process.send_signal(signal.Signals[ending])
+    assert process.wait(EVENT_TIMEOUT_S) == 0
+    assert contents(connect(importer.port)) == contents(redis)
+
+
+def test_a_selection_is_followed_while_other_keys_change_and_clients_keep_their_writes(start_redis, importer):
+    def write():
+        while not stopping.wait(0.05):
+            redis.incr("other")
+
+    (redis, port), copy, stopping = start_redis(), connect(importer.port), threading.Event()
+    redis.mset({"user:1": "old", "user:2": "old", "user:3": "old"})
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        importer.start(f"redis://127.0.0.1:{port}", "--prefix", "user:", "--rate", "500")
+        copy.set("user:1", "mine")
+        redis.pipeline().delete("user:1", "user:2").set("user:4", "new").execute()
+        code, result = importer.finish()
+    finally:
+        stopping.set()
+        writer.join()
+    assert (code, result["rejected"]) == (1, 1)
+    assert copy.mget("user:1", "user:2", "user:3", "user:4", "other") == [b"mine", None, b"old", b"new", None]
+
+
+def follow_in_process(importer, port, monkeypatch, folder, meanwhile):
+    """Run `meanwhile` after the first copy, then finish the move, and return the exit code."""
+
+    def keep_up(self):
+        meanwhile()
+        self._console.is_finishing = True
+
+    monkeypatch.chdir(folder)
+    monkeypatch.setattr(follower.Follower, "_keep_up", keep_up)
+    return run(["import", f"redis://127.0.0.1:{port}", "--follow", "--node", f"127.0.0.1:{importer.port}"])
+
+
+@pytest.mark.parametrize("request_name", ["count_swaps", "survey"])
+def test_a_swap_into_an_unused_database_is_copied_between_any_requests(
+    start_redis, importer, monkeypatch, tmp_path, request_name
+):
+    (redis, port), swaps, request = start_redis(), [], getattr(Source, request_name)
+    redis.mset({"a": 1, "b": 2})
+
+    def swap_first(self):
+        while swaps:
+            redis.swapdb(0, swaps.pop())
+        return request(self)
+
+    monkeypatch.setattr(Source, request_name, swap_first)
+    assert follow_in_process(importer, port, monkeypatch, tmp_path, lambda: swaps.append(5)) == 0
+    assert [contents(connect(importer.port, number)) for number in (0, 5)] == [{}, contents(connect(port, 5))]
+
+
+def test_an_expiry_by_a_clock_that_is_ahead_is_no_write(start_redis, importer, monkeypatch, tmp_path):
+    redis, port = start_redis()
+    redis.set("session", 1, ex=900)
+    redis.set("user", 1)
+    monkeypatch.setattr(follower, "WRITERS_WAIT_S", -1)  # Any write after Ctrl-C now fails the move.
+    monkeypatch.setattr(follower, "QUIET_S", 0)
+
+    def expire():
+        monkeypatch.setattr(copier, "redis_time_ms", lambda server: (redis.time()[0] + 1_000) * 1000)
+        redis.delete("session")
+
+    assert follow_in_process(importer, port, monkeypatch, tmp_path, expire) == 0
+    assert contents(connect(importer.port)) == contents(redis)

@@ -6,13 +6,14 @@ import json
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from time import monotonic, sleep
+from time import monotonic, sleep, time
 from typing import Any
 
 import pytest
 from redis import Redis
 
 from quorate.base.errors import Unavailable
+from quorate.cli.import_export.redis import contents, copier
 from quorate.cli.import_export.redis.copier import Copier
 from quorate.cli.import_export.redis.servers import Command, Server
 from quorate.cli.import_export.redis.source import Source
@@ -21,6 +22,7 @@ from tests.integration.redis_servers import StartRedis, store_every_type
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, Cluster, clusters
 from tests.support.processes.free_ports import free_ports
 from tests.support.processes.patience import retry_until_success
+from tests.support.processes.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("redis-server")]
 Import = Callable[..., tuple[int, Any]]
@@ -257,6 +259,9 @@ def test_imported_hash_fields_keep_their_ttls(
     source.hpexpireat("tokens:eve", 4_000_000_000_123, "phone")
     assert run_import(f"redis://127.0.0.1:{port}/0")[0] == 0
     assert target.hpexpiretime("tokens:eve", "phone", "laptop") == [4_000_000_000_123, -1]
+    source.hpersist("tokens:eve", "phone")  # Redis now has no TTL on any field.
+    assert run_import(f"redis://127.0.0.1:{port}/0")[0] == 0
+    assert target.hpexpiretime("tokens:eve", "phone", "laptop") == [-1, -1]
     target.delete("tokens:eve")
 
 
@@ -273,3 +278,140 @@ def test_function_libraries_are_imported_or_reported_as_skipped(
     redis.function_load(library("theirs", "taken", 2))
     code, result = run_import(f"redis://127.0.0.1:{port}")
     assert (code, list(result["rejected_libraries"]), copy.fcall("taken", 0)) == (1, ["theirs"], 1)
+    copy.function_load(library("shop", "price", 3), replace=True)
+    assert "shop" in run_import(f"redis://127.0.0.1:{port}")[1]["rejected_libraries"]
+    assert copy.fcall("price", 0) == 3
+
+
+def rejected_keys(result: dict[str, Any]) -> set[str]:
+    return {json.loads(line)["key"] for line in Path(result["rejects_file"]).read_text().splitlines()}
+
+
+@pytest.mark.parametrize("conflicts", ["none", "siblings"])
+def test_a_second_import_undoes_no_write_of_a_client(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, conflicts: str
+) -> None:
+    (redis, port), copy, bucket = start_redis(), client_of(shared_cluster), f"again-{conflicts}"
+    url = f"redis://127.0.0.1:{port}"
+    retry_until_success(shared_cluster, "bucket", "set", bucket, f"conflicts={conflicts}")
+    names = "set", "deleted", "renewed", "retyped", "both", "untouched"
+    text, deleted, renewed, retyped, both, untouched = [f"{bucket}:{name}" for name in names]
+    redis.mset(dict.fromkeys([text, deleted, renewed, retyped, both, untouched], "old"))
+    redis.hset(cart := f"{bucket}:cart", "milk", "1")
+    assert run_import(url)[0] == 0
+    writes = copy.pipeline(transaction=False).set(text, "new").delete(deleted).expire(renewed, 900).set(both, "new")
+    writes.delete(retyped).sadd(retyped, "a").hset(cart, "tea", "2").execute()
+    redis.pipeline().delete(both).set(untouched, "changed").execute()
+    code, result = run_import(url)
+    assert (code, rejected_keys(result)) == (1, {text, deleted, renewed, retyped, both, cart})
+    assert copy.mget(deleted, both, untouched) == [None, b"new", b"changed"]
+    for options in (["--journal", "another"], ["--restart"]):
+        code, result = run_import(url, *options)
+        assert (code, rejected_keys(result)) == (1, {text, renewed, retyped, cart})
+    assert (copy.get(text), copy.ttl(renewed) > 0, copy.scard(retyped), copy.hlen(cart)) == (b"new", True, 1, 2)
+    assert run_import(url, "--overwrite")[0] == 0
+    assert (copy.mget(text, retyped), copy.ttl(renewed), copy.hlen(cart)) == ([b"old", b"old"], -1, 1)
+
+
+def test_siblings_in_quorate_stay_unless_the_import_overwrites(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
+    (redis, port), copy = start_redis(), client_of(shared_cluster)
+    redis.set("forked:a", "old")
+    assert run_import(f"redis://127.0.0.1:{port}")[0] == 0
+    context = copy.execute_command("KV.GET", "forked:a")[0]
+    for value in ("left", "right"):
+        copy.execute_command("KV.PUT", "forked:a", value, "CTX", context)
+    assert run_import(f"redis://127.0.0.1:{port}")[0] == 1
+    assert len(copy.execute_command("KV.GET", "forked:a")[1]) == 2
+    assert (run_import(f"redis://127.0.0.1:{port}", "--overwrite")[0], copy.get("forked:a")) == (0, b"old")
+
+
+def test_a_copy_that_has_expired_is_written_again_if_redis_has_renewed_its_key(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
+    (redis, port), copy = start_redis(), client_of(shared_cluster)
+    retry_until_success(shared_cluster, "bucket", "set", "capped", "ttl=900")
+    redis.set("capped:a", "lasting")
+    redis.set("renewed:a", "old", px=1_000)
+    assert (run_import(f"redis://127.0.0.1:{port}")[0], copy.ttl("capped:a")) == (0, -1)
+    redis.set("renewed:a", "new")
+    eventually("the copy expires", lambda: not copy.exists("renewed:a"))
+    assert (run_import(f"redis://127.0.0.1:{port}")[0], copy.get("renewed:a")) == (0, b"new")
+
+
+@pytest.mark.parametrize(("database", "count", "others"), [(0, 1, 0), (4, 100, 1)])
+def test_a_second_import_from_a_flushed_redis_deletes_nothing_unasked(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, database: int, count: int, others: int
+) -> None:
+    (redis, port), copy = start_redis(), client_of(shared_cluster, database)
+    flushed = Redis("127.0.0.1", port, database, protocol=2, socket_timeout=EVENT_TIMEOUT_S)
+    flushed.mset({f"flushed:{number}": "milk" for number in range(count)})
+    for number in range(others):
+        redis.set(f"unflushed:{number}", "tea")
+    assert run_import(f"redis://127.0.0.1:{port}")[0] == 0
+    flushed.flushdb()
+    assert (run_import(f"redis://127.0.0.1:{port}")[0], copy.get("flushed:0")) == (1, b"milk")
+    assert (run_import(f"redis://127.0.0.1:{port}", "--overwrite")[0], copy.get("flushed:0")) == (0, None)
+
+
+def test_a_second_import_from_a_replica_with_another_primary_deletes_nothing(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
+    options = ("--repl-ping-replica-period", "1", "--repl-diskless-sync-delay", "0")
+    (replica, port), copy = start_redis(), client_of(shared_cluster)
+    for values, code in [({"lost:a": "1", "lost:b": "old"}, 0), ({"lost:b": "new"}, 1)]:
+        primary, primary_port = start_redis(*options)
+        primary.mset(values)
+        replica.replicaof("127.0.0.1", str(primary_port))
+        eventually("the replica has the keys", lambda: replica.info()["master_link_status"] == "up")
+        assert run_import(f"redis://127.0.0.1:{port}")[0] == code
+    assert run_import(f"redis://127.0.0.1:{port}", "--restart")[0] == 0
+    assert copy.mget("lost:a", "lost:b") == [b"1", b"new"]
+
+
+def test_a_selection_limits_the_import_and_the_journal_insists_on_it(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
+    (redis, port), copy = start_redis(), client_of(shared_cluster)
+    url, keys = f"redis://127.0.0.1:{port}", ["picked:a1", "picked:a2", "picked:b", "unpicked:a"]
+    redis.mset(dict.fromkeys(keys, "v"))
+    assert run_import(url, "--bucket", "pickd", "--journal", "typo")[0] == 4
+    assert run_import(url, "--bucket", "pick*", "--prefix", "a", "--rate", "1000")[1]["compared"] == 2
+    redis.delete("picked:a1")
+    code, error = run_import(url)
+    assert (code, "--prefix" in error) == (1, True)
+    assert run_import(url, "--bucket", "pick*", "--prefix", "a")[0] == 0
+    assert copy.mget(keys) == [None, b"v", None, None]
+
+
+@pytest.mark.needs("redis-server-8")
+@pytest.mark.parametrize("mode", ["FAIL", "FATAL"])
+def test_an_entry_that_xnack_has_released_can_be_claimed_immediately(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, mode: str
+) -> None:
+    (redis, port), copy, key = start_redis(program="redis-server-8"), client_of(shared_cluster), f"released:{mode}"
+    if not redis.command_list(pattern="xnack"):
+        pytest.skip("XNACK needs Redis 8.8")
+    retry_until_success(shared_cluster, "bucket", "set", "released", "conflicts=none")
+    for entry_id in ("1-1", "2-1", "3-1"):
+        redis.xadd(key, {"task": "mail"}, entry_id)
+    redis.xgroup_create(key, "workers", "0")
+    redis.xreadgroup("workers", "ann", {key: ">"})
+    redis.execute_command("XNACK", key, "workers", mode, "IDS", 2, "3-1", "1-1")
+    assert run_import(f"redis://127.0.0.1:{port}")[0] == 0
+    claims = [one.xautoclaim(key, "workers", "bob", 3_600_000)[1] for one in (copy, redis)]
+    assert claims[0] == claims[1] != []
+
+
+@pytest.mark.parametrize(("behind_ms", "code"), [(4_000, 0), (600_000, 1)])
+def test_a_copy_may_expire_only_a_little_earlier_than_its_key(
+    start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch, behind_ms: int, code: int
+) -> None:
+    """Redis's clock is behind, so a key that it still has is already too old for Quorate."""
+    redis, port = start_redis()
+    redis.set(f"early:{behind_ms}", "v", ex=900)
+    monkeypatch.setattr(copier, "redis_time_ms", lambda server: int(time() * 1000) - behind_ms)
+    monkeypatch.setattr(contents, "_expiry_ms", lambda *_: int(time() * 1000) - 100)
+    found, result = run_import(f"redis://127.0.0.1:{port}")
+    assert found == code and (not code or "clock" in Path(result["rejects_file"]).read_text())

@@ -22,12 +22,13 @@ FILES_ALLOWED_TO_SLEEP = frozenset(
         "src/quorate/cli/connections/link.py",
         "src/quorate/cli/import_export/redis/copier.py",
         "src/quorate/cli/import_export/redis/follower.py",
+        "src/quorate/cli/import_export/redis/import_options.py",
     }
 )
 """The files that may call `time.sleep`. A start waits for the lock of a process that is ending. Commands poll a
 membership change, a backfill or a change feed. Closing a store polls for the end of its flush, because RocksDB's own
 wait can hang. The synchronous client pauses between retries. An import that follows Redis polls for changes and
-Ctrl-C, and waits for a quiet period."""
+Ctrl-C, and waits for a quiet period. `import --rate` pauses between batches."""
 
 BANNED_CALLS = frozenset({"asyncio.as_completed", "asyncio.get_event_loop"})
 SLEEP_CALLS = frozenset({"time.sleep", "asyncio.sleep"})

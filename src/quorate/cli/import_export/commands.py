@@ -22,7 +22,6 @@ from quorate.cli.common.retry import RETRY_S_DEFAULT, RetryWindow
 from quorate.cli.connections.bucket_sizes import fetch_sizes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.size_limits import warn_about_limits
-from quorate.cli.connections.tls import tls_arguments
 from quorate.cli.exit_codes import ERROR, OK, NotFound
 from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.import_export.csv_header import Layout
@@ -44,6 +43,7 @@ from quorate.cli.import_export.journal import (
     fingerprint,
 )
 from quorate.cli.import_export.lost_rows import allow_lost_rows_option, show_notes
+from quorate.cli.import_export.redis.import_options import RedisOptions, redis_options
 from quorate.cli.import_export.redis_files import refuse_redis_files
 from quorate.cli.import_export.repeated_keys import RepeatedKeys, Repeats
 from quorate.cli.import_export.rows import ExportRows, Rows, open_rows
@@ -104,7 +104,8 @@ def _pop_redis_tls(options: dict[str, Any]) -> RedisTls:
     "  quorate import readings cassandra.csv --columns sensor,at,value --key sensor,at\n"
     "  quorate import dynamodb.orders scan.json\n"
     "  quorate import dynamodb.orders AWSDynamoDB/01693467621041-039fcf72\n"
-    "  quorate import redis://127.0.0.1:6379 --follow",
+    "  quorate import redis://127.0.0.1:6379 --follow\n"
+    "  quorate import redis://127.0.0.1:6379 --prefix session: --rate 2000",
 )
 @click.argument("bucket", metavar="URL|BUCKET")
 @click.argument(
@@ -124,7 +125,7 @@ def _pop_redis_tls(options: dict[str, Any]) -> RedisTls:
 )  # fmt: skip
 @concurrency_option
 @patience_option
-@click.option("--follow", "follows", is_flag=True, help="Keep up with Redis after the copy, until Ctrl-C.")
+@redis_options
 @click.option("--restart", is_flag=True, help="Start from the beginning, even if an earlier import was interrupted.")
 @click.option(
     "--journal", "journal_path", type=LocalPath(dir_okay=False),
@@ -136,7 +137,9 @@ def _pop_redis_tls(options: dict[str, Any]) -> RedisTls:
 )  # fmt: skip
 @_redis_tls_options
 @node_options
-def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, as_json: bool, **options: Any) -> int:
+def import_command(
+    bucket: str, file: Path | ObjectStore | None, from_redis: RedisOptions, as_json: bool, **options: Any
+) -> int:
     """Load FILE into BUCKET, or copy the running Redis or Redis Cluster at URL.
 
     FILE was written by `quorate export`: all keys get back their values, siblings, content types and TTLs. With
@@ -150,9 +153,10 @@ def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, 
     URL is redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://… for TLS. The password may also be in
     REDISCLI_AUTH. The copy is compared with Redis at the end. Run it again to copy what has changed since. Or
     add --follow to keep copying changes: then stop Redis's writers, and press Ctrl-C to finish. The import
-    fails if Redis evicts keys, or is a replica that has lost its primary.
+    fails if Redis evicts keys, or is a replica that has lost its primary. It leaves keys that clients have written to
+    Quorate, and then exits with 1.
 
-    A value replaces what its key holds, and siblings are added to it. Run the same command again to resume an
+    A value of FILE replaces what its key holds, and siblings are added to it. Run the same command again to resume an
     interrupted import. Rows that cannot be stored are reported with their line numbers, and the exit code is then 1.
     If rows have the same key, or FILE may be incomplete, nothing is stored unless you add --allow-lost-rows.
     """
@@ -165,13 +169,13 @@ def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, 
             raise click.UsageError("an import from Redis takes no FILE, and no options for files. Remove them")
         from quorate.cli.import_export.redis.migration import import_redis  # noqa: PLC0415 - it loads ssl
 
-        return import_redis(bucket, tls, settings, follows, as_json)
-    if follows:
-        raise click.UsageError("--follow applies only to an import from a Redis URL. Remove it")
+        return import_redis(bucket, tls, settings, from_redis, as_json)
+    if from_redis != RedisOptions():
+        raise click.UsageError("--follow, --bucket, --prefix, --rate and --overwrite need a Redis URL. Remove them")
     if any(tls):
         raise click.UsageError("the options for Redis's TLS apply only to an import from a Redis URL. Remove them")
     if file != STDIN and not isinstance(file, ObjectStore):
-        refuse_redis_files(file or Path(bucket), _connection_options())
+        refuse_redis_files(file or Path(bucket))
     if file is None:
         raise click.UsageError("give BUCKET and FILE, or a URL such as redis://127.0.0.1:6379")
     name = bucket_bytes(bucket)
@@ -190,12 +194,6 @@ def import_command(bucket: str, file: Path | ObjectStore | None, follows: bool, 
             rows = open_any_rows(file, source, key_field, layout)
         show_notes(rows.notes)
         return _import_rows(rows, file, source, bucket, key_field, bucket_ttl, allow_lost_rows, settings, as_json)
-
-
-def _connection_options() -> list[str]:
-    """Return the options with which another command reaches the same cluster, apart from the password."""
-    given = click.get_current_context().params
-    return [*[f"--{name}={given[name]}" for name in ("node", "user") if given[name]], *tls_arguments()]
 
 
 def open_any_rows(

@@ -14,7 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import click
+
 from quorate.base.errors import CallerError
+from quorate.cli.connections.tls import tls_arguments
 
 RDB_SIGNATURE: Final = rb"REDIS\d{4}|VALKEY\d{3}"
 AOF_SIGNATURE: Final = rb"(#TS:\d+\r\n)?\*\d+\r\n\$\d+\r\n[A-Za-z]"
@@ -31,11 +34,17 @@ class _RedisData(NamedTuple):
     server_options: tuple[str, ...] = ()
 
 
-def refuse_redis_files(path: Path, import_options: Sequence[str]) -> None:
+def refuse_redis_files(path: Path) -> None:
     """If `path` is a file or folder of Redis, raise `CallerError` with the commands that import it."""
     with suppress(OSError):  # The import reports a path that it cannot read.
         if found := _find_data(Path(os.path.realpath(path))):
-            raise CallerError(_advice_for(found, import_options))
+            raise CallerError(_advice_for(found, _connection_options()))
+
+
+def _connection_options() -> list[str]:
+    """Return the options with which another command reaches the same cluster, apart from the password."""
+    given = click.get_current_context().params
+    return [*[f"--{name}={given[name]}" for name in ("node", "user") if given[name]], *tls_arguments()]
 
 
 def _advice_for(found: _RedisData, import_options: Sequence[str]) -> str:

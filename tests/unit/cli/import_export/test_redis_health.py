@@ -34,7 +34,7 @@ class ScriptedRedis(Server):
 
 
 def check_health(**changes):
-    server = ScriptedRedis(CACHE_INFO, CACHE_INFO | changes)
+    server = ScriptedRedis(CACHE_INFO | {"role": changes.get("role")}, CACHE_INFO | changes)
     return HealthWatcher(server.info()).check(server)
 
 
@@ -56,6 +56,22 @@ def test_an_eviction_or_a_lost_primary_ends_the_import():
         check_health(evicted_keys=8)
     with pytest.raises(Unavailable, match="replica"):
         check_health(role="slave", master_link_status="down")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (REPLICA_INFO | {"master_replid": "a"}, REPLICA_INFO | {"master_replid": "b"}),
+        (REPLICA_INFO | {"master_replid": "a"}, {"role": "master", "master_replid": "b"}),
+        ({"role": "master", "master_replid": "a"}, REPLICA_INFO | {"master_replid": "b"}),
+    ],
+)
+def test_a_change_of_role_or_of_the_primary_ends_the_import(before, after):
+    server = ScriptedRedis(before, before, after)
+    health = HealthWatcher(server.info())
+    health.check(server)
+    with pytest.raises(CallerError, match="--restart"):
+        health.check(server)
 
 
 def test_an_import_from_a_redis_replica_requires_recent_data_from_its_primary(monkeypatch):

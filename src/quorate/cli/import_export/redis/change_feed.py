@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple
 
@@ -36,8 +37,9 @@ class Changes(NamedTuple):
 class ChangeFeed:
     """Listens from its creation until `close`. Raises `CallerError` if Redis refuses to track keys."""
 
-    def __init__(self, server: Server, patience_s: float) -> None:
+    def __init__(self, server: Server, patience_s: float, is_selected: Callable[[bytes], bool]) -> None:
         self._server = server
+        self._is_selected = is_selected
         self._retrier = Retrier((server,), patience_s)
         self._lock = threading.Condition()
         self._names: set[bytes] = set()
@@ -119,8 +121,9 @@ class ChangeFeed:
         if names is None:
             self._note_gap(f"{self._server.name} was flushed")
             return
+        selected = set(filter(self._is_selected, names))
         with self._lock:
-            new = set(names) - self._names
+            new = selected - self._names
             self._names |= new
             self._names_bytes += sum(map(len, new)) + len(new) * _NAME_OVERHEAD_BYTES
         if self._names_bytes > NAMES_BYTES_MAX:

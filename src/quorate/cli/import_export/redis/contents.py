@@ -42,6 +42,7 @@ _COLLECTION_TYPE_PREFIX = b"application/vnd.quorate."
 _LENGTH_COMMANDS_BY_TYPE = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
 _MEMORY_USAGE_SAMPLES = b"10000"
 """MEMORY USAGE measures this many elements and estimates the rest. Measuring all could block Redis for long."""
+_HASHES_PER_PIPELINE = 64
 _HYPERLOGLOG_TYPE = b"application/vnd.quorate.hyperloglog+json"
 
 
@@ -68,17 +69,34 @@ def read_keys(shard: Shard, keys: list[bytes]) -> Iterator[KeyContent]:
         yield KeyContent(key, kinds[key], _expiry_ms(left, now_ms), commands)
 
 
-def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[KeyContent]:
+def read_copies(server: Server, kinds: dict[bytes, Any], keys: list[bytes]) -> Iterator[KeyContent]:
     """Read the copies of `keys` from Quorate. It trusts the types in `kinds`, to save a quorum read per key."""
-    replies = server.pipeline_commands(command for key in keys for command in _commands_to_read_copy(kinds[key], key))
-    for key in keys:
+    hashes = [key for key in keys if kinds[key] == b"hash"]
+    for first in range(0, len(hashes), _HASHES_PER_PIPELINE):
+        yield from _read_copied_hashes(server, hashes[first : first + _HASHES_PER_PIPELINE])
+    others = [key for key in keys if kinds[key] != b"hash"]
+    replies = server.pipeline_commands(command for key in others for command in _commands_to_read_copy(kinds[key], key))
+    for key in others:
         kind, reply = kinds[key], next(replies)
         if kind in _COLLECTION_KINDS:
-            commands = _rebuild_key(server, key, (kind, reply, next(replies)), _read_plan_for_copy(kind), field_ttls)
+            commands = _rebuild_key(server, key, (kind, reply, next(replies)), _read_plan_for_copy(kind), False)
             yield KeyContent(key, kind, _expiry_ms(reply, 0), commands)
         else:
             expires_ms = reply[1][-1][3] if isinstance(reply, list) and reply[1] else 0
             yield KeyContent(key, kind, expires_ms, _rebuild_siblings(server, key, reply))
+
+
+def _read_copied_hashes(server: Server, keys: list[bytes]) -> Iterator[KeyContent]:
+    """Most hashes fit one page, and have no TTLs on fields. One pipeline finds these, and saves each a round trip."""
+    replies = list(server.pipeline_commands(one for key in keys for one in _commands_to_read_copy(b"hash", key)))
+    first_pages = dict(zip(keys, replies[1::2], strict=True))
+    whole = {key: page[1] for key, page in first_pages.items() if isinstance(page, list) and page[0] == b"0"}
+    expiries = list(server.pipeline_commands(_field_ttls_command(key, words[::2]) for key, words in whole.items()))
+    lasting = {key for key, reply in zip(whole, expiries, strict=True) if reply == [-1] * (len(whole[key]) // 2)}
+    for key, left in zip(keys, replies[::2], strict=True):
+        plan = _read_plan_for_copy(b"hash")
+        commands = _rebuild_key(server, key, (b"hash", left, first_pages[key]), plan, key not in lasting)
+        yield KeyContent(key, b"hash", _expiry_ms(left, 0), commands)
 
 
 def read_for_redis(server: Server, takes_latest: bool, keys: list[bytes]) -> Iterator[KeyContent]:
@@ -205,8 +223,12 @@ def _rebuild_members(
         page = server.call(scan, key, cursor, b"COUNT", b"%d" % pace.count)
 
 
+def _field_ttls_command(key: bytes, fields: Sequence[bytes]) -> Command:
+    return b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields
+
+
 def _rebuild_field_ttls(server: Server, key: bytes, fields: Sequence[bytes]) -> Iterator[Command]:
-    expiries = server.call(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
+    expiries = server.call(*_field_ttls_command(key, fields))
     for field, expiry_ms in zip(fields, expiries, strict=True):
         # -1 means no TTL. -2 means that the field is gone, so it gets the expiry 0, which deletes it.
         if expiry_ms != -1:

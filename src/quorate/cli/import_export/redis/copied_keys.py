@@ -1,95 +1,134 @@
-"""The keys that an import with `--follow` has copied, in a temporary SQLite file, so that memory does not grow."""
+"""Records what an import from Redis has written, in an SQLite file, because the names may not fit into memory.
+
+A key is recorded before it is written, and gets the state of its copy afterwards. So a later run can replace or delete
+its own copies, without touching keys that clients have written.
+"""
 
 from __future__ import annotations
 
+import json
 import random
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 from operator import itemgetter
+from pathlib import Path
 from typing import Final
 
-from quorate.cli.import_export.redis.import_journal import Journal
+from quorate.base.databases import DATABASES
+from quorate.cli.import_export.redis.states import NO_VALUE, State
 
 Batch = tuple[int, list[bytes]]
 """A database, and some of its keys."""
+Recorded = dict[bytes, State | None]
+"""The state of each key's copy. None if the copy has not been read since it was written."""
 
 _SCHEMA: Final = """
-    PRAGMA journal_mode = OFF;
-    CREATE TABLE keys (db INTEGER, key BLOB, is_stream INTEGER DEFAULT 0, problem TEXT, UNIQUE (db, key));
-    CREATE INDEX unsettled ON keys (db, key) WHERE is_stream OR problem IS NOT NULL;
+    PRAGMA locking_mode = EXCLUSIVE;
+    PRAGMA main.journal_mode = WAL;
+    PRAGMA main.synchronous = FULL;
+    BEGIN EXCLUSIVE;
+    CREATE TABLE IF NOT EXISTS copies (db INTEGER, key BLOB, state TEXT, UNIQUE (db, key));
+    CREATE TABLE IF NOT EXISTS former (db INTEGER, key BLOB, state TEXT, PRIMARY KEY (db, key)) WITHOUT ROWID;
+    CREATE TEMP TABLE unsettled (db INTEGER, key BLOB, problem TEXT, PRIMARY KEY (db, key)) WITHOUT ROWID;
+    COMMIT;
 """
-_UNSETTLED: Final = "INDEXED BY unsettled WHERE (is_stream OR problem IS NOT NULL) AND"
-_BATCH_KEYS: Final = 10_000
-_DELETED_NAMES_MIN: Final = 100_000
-"""The journal is not rewritten while it has fewer names of deleted keys."""
 
 
 class CopiedKeys:
-    """Adds look-ups to the journal's list of names, and keeps that list. Raises `sqlite3.Error` if `TMPDIR` is full."""
+    """Locks its file until `close`. Raises `sqlite3.Error`.
 
-    def __init__(self, journal: Journal) -> None:
-        self._journal = journal
-        self._database = sqlite3.connect("")
-        self._database.executescript(_SCHEMA)
+    *Former* copies are from before `--restart`. They may be replaced, but are never deleted, because Redis may have
+    lost its data. *Unsettled* keys are the streams that this run has seen, and the keys that differ.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._database = sqlite3.connect(path, timeout=0)
+        try:
+            self._database.executescript(_SCHEMA)
+        except sqlite3.Error:
+            self.close()
+            raise
+        self.count: int = self._database.execute("SELECT count(*) FROM copies").fetchone()[0]
+
+    @property
+    def databases(self) -> list[int]:
+        query = "SELECT 1 FROM copies WHERE db = ? LIMIT 1"
+        return [number for number in range(DATABASES) if self._database.execute(query, (number,)).fetchone()]
+
+    def start_over(self, keeps_former: bool) -> None:
+        with self._database:
+            self._database.execute("REPLACE INTO former SELECT * FROM copies" if keeps_former else "DELETE FROM former")
+            self._database.execute("DELETE FROM copies")
         self.count = 0
-        self.databases: set[int] = set()
-        """The databases into which keys were ever copied."""
-        self._journal_names = 0
-        for database, keys in journal.names(_BATCH_KEYS):
-            self._insert(database, keys)
 
-    def among(self, database: int, keys: Iterable[bytes]) -> set[bytes]:
-        query = "SELECT 1 FROM keys WHERE db = ? AND key = ?"
-        return {key for key in keys if self._database.execute(query, (database, key)).fetchone()}
+    def among(self, database: int, keys: Iterable[bytes]) -> Recorded:
+        return self._look_up("copies", database, keys)
 
-    def add(self, database: int, keys: list[bytes]) -> None:
-        """Record new keys, before they are written."""
-        if keys:
-            self._journal.save(database, keys)
-            self._insert(database, keys)
+    def former_among(self, database: int, keys: Iterable[bytes]) -> Recorded:
+        return self._look_up("former", database, keys)
+
+    def record(self, database: int, states: Mapping[bytes, State | None]) -> None:
+        """Store the states durably. None marks a key that is about to be written, and `NO_VALUE` drops it."""
+        rows = [(_encode_state(state), database, key) for key, state in states.items() if state != NO_VALUE]
+        gone = [(database, key) for key, state in states.items() if state == NO_VALUE]
+        with self._database:
+            run = self._database.executemany
+            run("UPDATE copies SET state = ? WHERE db = ? AND key = ?", rows)
+            self.count += run("INSERT OR IGNORE INTO copies (state, db, key) VALUES (?, ?, ?)", rows).rowcount
+            self.count -= run("DELETE FROM copies WHERE db = ? AND key = ?", gone).rowcount
 
     def describe(self, database: int, kinds: Mapping[bytes, bytes], problems: Mapping[bytes, str]) -> None:
-        """Store the type of each key in `kinds`, and why its copy differs, if it does."""
-        rows = [(kind == b"stream", problems.get(key), database, key) for key, kind in kinds.items()]
-        self._database.executemany("UPDATE keys SET is_stream = ?, problem = ? WHERE db = ? AND key = ?", rows)
+        """Note which of the keys in `kinds` are streams, and why a copy differs, if it does."""
+        rows = [(database, key, problems.get(key)) for key in kinds if kinds[key] == b"stream" or key in problems]
+        with self._database:
+            run = self._database.executemany
+            run("DELETE FROM unsettled WHERE db = ? AND key = ?", [(database, key) for key in kinds])
+            run("INSERT INTO unsettled VALUES (?, ?, ?)", rows)
 
-    def forget(self, database: int, keys: list[bytes]) -> None:
-        """Drop keys whose copies are deleted."""
-        rows = [(database, key) for key in keys]
-        self.count -= self._database.executemany("DELETE FROM keys WHERE db = ? AND key = ?", rows).rowcount
-        if self._journal_names - self.count > max(self.count, _DELETED_NAMES_MIN):
-            self._journal.rewrite_names(self.batches(_BATCH_KEYS))
-            self._journal_names = self.count
-
-    def batches(self, size: int, only_unsettled: bool = False) -> Iterator[Batch]:
-        """Yield all keys, which may be changed in between. *Unsettled* are the streams, and the keys with a problem."""
-        condition = _UNSETTLED if only_unsettled else "WHERE"
-        query = f"SELECT db, key FROM keys {condition} (db, key) > (?, ?) ORDER BY db, key LIMIT ?"
-        last = (-1, b"")
+    def batches(self, size: int, only_unsettled: bool = False, first_database: int = 0) -> Iterator[Batch]:
+        """Yield all keys, which may be changed in between."""
+        table = "unsettled" if only_unsettled else "copies"
+        query = f"SELECT db, key FROM {table} WHERE (db, key) > (?, ?) ORDER BY db, key LIMIT ?"
+        last: tuple[int, bytes | int] = (first_database, 0)  # In SQLite, numbers sort before all bytes.
         while rows := self._database.execute(query, (*last, size)).fetchall():
             yield from _by_database(rows)
             last = rows[-1]
 
     def sample(self, size: int) -> Iterator[Batch]:
         """Yield at most `size` random keys that have no problem."""
-        (highest,) = self._database.execute("SELECT coalesce(max(rowid), 0) FROM keys").fetchone()
-        query = "SELECT db, key FROM keys WHERE rowid >= ? AND problem IS NULL ORDER BY rowid LIMIT 1"
+        (highest,) = self._database.execute("SELECT coalesce(max(rowid), 0) FROM copies").fetchone()
+        query = (
+            "SELECT db, key FROM copies LEFT JOIN unsettled USING (db, key) "
+            "WHERE copies.rowid >= ? AND problem IS NULL ORDER BY copies.rowid LIMIT 1"
+        )
         starts = random.sample(range(1, highest + 1), min(size, highest))
         return _by_database(sorted({row for start in starts for row in self._database.execute(query, (start,))}))
 
     def problems(self) -> Iterator[tuple[int, bytes, str]]:
-        query = f"SELECT db, key, problem FROM keys {_UNSETTLED} problem IS NOT NULL"
-        return iter(self._database.execute(query))
+        return iter(self._database.execute("SELECT db, key, problem FROM unsettled WHERE problem IS NOT NULL"))
+
+    def count_with_problems(self) -> int:
+        """Return the number of keys that have a copy or a problem."""
+        query = "SELECT count(*) FROM unsettled LEFT JOIN copies USING (db, key) WHERE copies.key IS NULL"
+        return self.count + int(self._database.execute(query).fetchone()[0])
 
     def close(self) -> None:
         self._database.close()
 
-    def _insert(self, database: int, keys: list[bytes]) -> None:
-        rows = [(database, key) for key in keys]
-        self.count += self._database.executemany("INSERT OR IGNORE INTO keys (db, key) VALUES (?, ?)", rows).rowcount
-        self.databases.add(database)
-        self._journal_names += len(keys)
+    def _look_up(self, table: str, database: int, keys: Iterable[bytes]) -> Recorded:
+        query = f"SELECT state FROM {table} WHERE db = ? AND key = ?"
+        rows = ((key, self._database.execute(query, (database, key)).fetchone()) for key in keys)
+        return {key: row[0] and _decode_state(row[0]) for key, row in rows if row}
+
+
+def _encode_state(state: State | None) -> str | None:
+    return None if state is None or state.refusal else json.dumps([state.digest, state.expires_ms, state.expiring])
+
+
+def _decode_state(text: str) -> State:
+    digest, expires_ms, expiring = json.loads(text)
+    return State(digest, expires_ms, tuple(map(tuple, expiring)))
 
 
 def _by_database(rows: list[tuple[int, bytes]]) -> Iterator[Batch]:

@@ -16,7 +16,8 @@ from quorate.cli.common.retry import DELAY_MAX_S, DELAY_MIN_S
 from quorate.cli.import_export.redis import contents
 from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
-from quorate.cli.import_export.redis.source import Shard
+from quorate.cli.import_export.redis.source import Shard, redis_time_ms
+from quorate.cli.import_export.redis.states import NO_VALUE, State, read_states
 
 KEYS_PER_REQUEST = 4
 """A batch has this many keys for each concurrent request that --batch allows."""
@@ -27,15 +28,20 @@ WRITE_COMMANDS_MAX = 512
 KEY_ARGUMENTS_MAX = 1_000
 """The most arguments in the pipelined commands for one key. The node runs them in order, within one time limit."""
 ESTIMATED_EXPIRY_ERROR_MS = 2_000
+CLOCK_SKEW_MS_MAX = 5_000
+"""If Redis's clock is behind, a copy may expire this much earlier than its key, and still match."""
+_STILL_DIFFERS_REASON = (
+    "the key differs after it was copied again. Stop the clients that write it, and run the import again"
+)
 _DATABASE_PREFIXES = tuple(name + b":" for name in BUCKETS.values())
 T = TypeVar("T")
 
 
-class KeySummary(NamedTuple):
-    kind: Any
-    digest: int | None
-    """The hash of the key's content, or None if the key cannot be read."""
-    expires_ms: int
+class Comparison(NamedTuple):
+    equal: dict[bytes, State]
+    """The state of each copy that matches its key."""
+    differing: dict[bytes, str]
+    """For each other key, what to report if it was just copied."""
 
 
 @dataclass
@@ -59,20 +65,49 @@ class Copier:
         reasons = self._retrier.for_keys(keys, partial(self._copy, persist))
         return {key: reason for key, reason in reasons.items() if reason}
 
-    def differing_keys(self, keys: list[bytes]) -> list[bytes]:
-        original = self._retrier.for_keys(keys, partial(_summarise_keys, self._read_from_redis))
-        kinds = {key: summary.kind for key, summary in original.items()}
-        read_copies = partial(contents.read_copies, self.target, kinds, self.shard.has_field_ttls)
-        copied = self._retrier.for_keys(keys, partial(_summarise_keys, read_copies))
-        return [key for key in keys if not self._are_identical(original[key], copied[key])]
+    def compare(self, keys: list[bytes]) -> Comparison:
+        kinds: dict[bytes, Any] = {}
 
-    def remove_deleted(self, keys: list[bytes]) -> int:
-        """Delete the copies of those `keys` that Redis no longer has. Return how many copies were deleted."""
-        exists = self._retrier.for_keys(keys, partial(_run_on_each_key, self.shard.server, b"EXISTS"))
-        gone = [key for key in exists if not exists[key] and not self._names_another_database(key)]
-        if gone:
-            self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
-        return sum(self._retrier.for_keys(gone, partial(_run_on_each_key, self.target, b"DEL")).values())
+        def read_originals(left: list[bytes]) -> Iterator[KeyContent]:
+            for content in self._read_from_redis(left):
+                kinds[content.key] = content.kind
+                yield content
+
+        originals = self._states(read_originals, keys)
+        copies = self._states(partial(contents.read_copies, self.target, kinds), keys)
+        differing = {key: _STILL_DIFFERS_REASON for key in keys if not self._match(originals[key], copies[key])}
+        if expiring := [key for key in differing if originals[key].has_ttls or copies[key].has_ttls]:
+            # One server may already have removed what the other is about to.
+            redis_ms, quorate_ms = self.redis_time_ms(), self.quorate_time_ms()
+            now_ms = max(redis_ms, min(quorate_ms, redis_ms + CLOCK_SKEW_MS_MAX))
+            for key in expiring:
+                if self._match(originals[key].at(now_ms), copies[key].at(now_ms)):
+                    del differing[key]
+                elif self._match(originals[key].at(quorate_ms), copies[key]):
+                    skew_s = (quorate_ms - redis_ms) // 1000
+                    differing[key] = f"the copy has expired, as Redis's clock is {skew_s} s behind. Set the clocks"
+        return Comparison({key: copies[key] for key in keys if key not in differing}, differing)
+
+    def types_of_copies(self, keys: list[bytes]) -> dict[bytes, bytes]:
+        """Return the type of each key in Quorate."""
+        storable = [key for key in keys if not self._names_another_database(key)]
+        kinds = self._retrier.for_keys(storable, partial(_run_on_each_key, self.target, b"TYPE", ABSENT))
+        return dict.fromkeys(keys, ABSENT) | kinds
+
+    def read_copies(self, kinds: dict[bytes, bytes]) -> dict[bytes, State]:
+        """Return what Quorate holds under the keys of `kinds`, which has their types."""
+        present = [key for key, kind in kinds.items() if kind != ABSENT]
+        return dict.fromkeys(kinds, NO_VALUE) | self._states(partial(contents.read_copies, self.target, kinds), present)
+
+    def redis_time_ms(self) -> int:
+        """Return the time up to which expiries have passed in Redis."""
+        if not self.shard.has_expiry_times:  # They were estimated with this host's clock.
+            return int(time.time() * 1000) + ESTIMATED_EXPIRY_ERROR_MS
+        return self._retrier.request(partial(redis_time_ms, self.shard.server))
+
+    def quorate_time_ms(self) -> int:
+        seconds, microseconds = self._retrier.request(partial(self.target.call, b"TIME"))
+        return int(seconds) * 1000 + int(microseconds) // 1000
 
     def types(self, keys: list[bytes]) -> dict[bytes, bytes]:
         """Return the type of each key in Redis."""
@@ -83,10 +118,9 @@ class Copier:
 
         return self._retrier.for_keys(keys, read)
 
-    def lacking_copies(self, keys: list[bytes]) -> list[bytes]:
-        """Return those `keys` that Redis has, and Quorate does not. Redis is asked last, as keys may expire."""
-        copies = self._retrier.for_keys(keys, partial(_run_on_each_key, self.target, b"EXISTS"))
-        return [key for key, kind in self.types([key for key in keys if not copies[key]]).items() if kind != ABSENT]
+    def without_copies(self, keys: list[bytes]) -> list[bytes]:
+        """Return those `keys` that Quorate lacks."""
+        return [key for key, kind in self.types_of_copies(keys).items() if kind == ABSENT]
 
     def delete_copies(self, keys: list[bytes]) -> tuple[list[bytes], dict[bytes, str]]:
         """Delete `keys` in Quorate. Return those that it had, and the reason for each key that it still has."""
@@ -103,7 +137,8 @@ class Copier:
                         refusals[key] = f"Redis has deleted this key, but Quorate refuses to: {error}"
                     counts[key] = 0
 
-        self.check_source()  # The keys may be missing because Redis has evicted them.
+        if keys:
+            self.check_source()  # The keys may be missing because Redis has lost them.
         counts = self._retrier.for_keys([key for key in keys if not self._names_another_database(key)], delete)
         return [key for key, count in counts.items() if count], refusals
 
@@ -114,6 +149,10 @@ class Copier:
         except KeyRefused:  # Redis before version 7 has no functions.
             return {}
 
+    def copied_libraries(self) -> dict[bytes, bytes]:
+        """Like `libraries`, for Quorate."""
+        return self._retrier.request(partial(list_libraries, self.target))
+
     def load_library(self, code: bytes) -> None:
         """Add a library to Quorate, or replace the one of its name. Raises `KeyRefused` and `Forbidden`."""
         self._retrier.request(partial(self.target.call, b"FUNCTION", b"LOAD", b"REPLACE", code))
@@ -122,8 +161,11 @@ class Copier:
         """Raise an error if Redis is evicting keys, or has lost its primary (see `HealthWatcher.check`)."""
         self._retrier.request(partial(self.shard.health.check, self.shard.server))
 
-    def _are_identical(self, original: KeySummary, copied: KeySummary) -> bool:
-        if original.digest is None or original.digest != copied.digest:
+    def _states(self, read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes]) -> dict[bytes, State]:
+        return self._retrier.for_keys(keys, partial(read_states, read))
+
+    def _match(self, original: State, copied: State) -> bool:
+        if original.refusal or copied.refusal or original.digest != copied.digest:
             return False
         error_ms = 0 if self.shard.has_expiry_times else ESTIMATED_EXPIRY_ERROR_MS
         return abs(original.expires_ms - copied.expires_ms) <= error_ms
@@ -140,7 +182,17 @@ class Copier:
             )
 
     def _copy(self, persist: bool, keys: list[bytes], reasons: dict[bytes, str]) -> None:
-        WritePipeline(self.target).replace_keys(self._read_from_redis(keys), reasons, persist)
+        originals = (one._replace(commands=self._check_if_gone(one.commands)) for one in self._read_from_redis(keys))
+        WritePipeline(self.target).replace_keys(originals, reasons, persist)
+
+    def _check_if_gone(self, commands: Iterator[Command]) -> Iterator[Command]:
+        """Yield `commands`. Without any, the copy is deleted, so first check that Redis has not lost the key."""
+        first = next(commands, None)
+        if first is None:
+            self.shard.health.check(self.shard.server)
+            return
+        yield first
+        yield from commands
 
     @property
     def _retrier(self) -> Retrier:
@@ -192,23 +244,12 @@ def _refuse_key_of_another_database() -> Command:
     raise KeyRefused("in Quorate, this name refers to a key in another database. Rename the key in Redis")
 
 
-def _run_on_each_key(server: Server, verb: bytes, keys: list[bytes], results: dict[bytes, int]) -> None:
+def _run_on_each_key(server: Server, verb: bytes, if_refused: T, keys: list[bytes], results: dict[bytes, T]) -> None:
     for key, reply in zip(keys, server.pipeline_commands((verb, key) for key in keys), strict=True):
         try:
             results[key] = server.raise_if_error(reply)
         except KeyRefused:  # Quorate has refused the key: its name is too long, or its bucket is read-only.
-            results[key] = int(verb == b"EXISTS")
-
-
-def _summarise_keys(
-    read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes], results: dict[bytes, KeySummary]
-) -> None:
-    for content in read(keys):
-        try:
-            digest = contents.digest(content)
-        except KeyRefused:  # Ignore the refusal here: copying the key again will report the reason.
-            digest = None
-        results[content.key] = KeySummary(content.kind, digest, content.expires_ms)
+            results[key] = if_refused
 
 
 def _replacement_commands(content: KeyContent, persist: bool) -> Iterator[Command]:
@@ -258,7 +299,7 @@ class WritePipeline:
             reasons.update(dict.fromkeys(self.stored, ""))
         # Delete refused keys that were partly written, so that no partial copy remains.
         partial_keys = [key for key in self.refused if key in self.begun]
-        _run_on_each_key(self._target, b"DEL", partial_keys, {})
+        _run_on_each_key(self._target, b"DEL", 0, partial_keys, {})
         reasons.update(self.refused)
         if self.failure is not None:
             raise self.failure

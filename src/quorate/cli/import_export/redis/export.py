@@ -203,10 +203,7 @@ class _Export:
         """Yield the keys of `pages`, in batches for one shard each."""
         choices = self._choices.overwrites, self._choices.takes_latest_sibling
         for keys in pages:
-            by_shard: dict[Shard, list[bytes]] = {}
-            for key in keys:
-                by_shard.setdefault(self._redis.shard_of(database, key), []).append(key)
-            for shard, own in by_shard.items():
+            for shard, own in self._redis.by_shard(database, keys):
                 copier = ExportCopier(self._databases[database], shard, self._copies[database], self._retrier, *choices)
                 for first in range(0, len(own), self._batch_size):
                     yield copier, own[first : first + self._batch_size]

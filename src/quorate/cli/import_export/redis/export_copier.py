@@ -2,45 +2,24 @@
 
 from __future__ import annotations
 
-import time
-from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from xxhash import xxh3_128_digest
-
 from quorate.base.errors import CallerError
 from quorate.cli.import_export.redis import contents
 from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.copier import Retrier, WritePipeline
-from quorate.cli.import_export.redis.export_journal import Copies, Expiring
+from quorate.cli.import_export.redis.export_journal import Copies
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
-from quorate.cli.import_export.redis.source import Shard
+from quorate.cli.import_export.redis.source import Shard, redis_time_ms
+from quorate.cli.import_export.redis.states import NO_VALUE, State, read_states, state_of
 
 NOT_OWN_REASON = "Redis has a different value, which this export did not write. To replace it, add --overwrite"
 _STILL_DIFFERS_REASON = "the key differs after it was copied again. Stop the clients that write it, and export again"
 _ARGUMENT_OVERHEAD_BYTES = 64
 """A generous estimate of the memory that Redis needs for a member, apart from its bytes."""
-
-
-class _State(NamedTuple):
-    """What one server holds under a key."""
-
-    digest: int = 0
-    """The sum of the hashes of the key's members."""
-    expires_ms: int = 0
-    expiring: Expiring = ()
-    refusal: str = ""
-    """Why the key cannot be read."""
-
-    @property
-    def fingerprint(self) -> bytes:
-        return xxh3_128_digest(b"%d %d" % (self.digest, self.expires_ms))
-
-
-_ABSENT = _State()
 
 
 class Comparison(NamedTuple):
@@ -73,22 +52,21 @@ class ExportCopier:
 
     def matching_keys(self, originals: list[KeyContent]) -> list[bytes]:
         """Return the keys of those `originals` that Redis holds exactly."""
-        known = {content.key: state for content in originals if (state := _state_of(content)).digest}
+        known = {content.key: state for content in originals if (state := state_of(content)).digest}
         found = self._states(self._read_redis, list(known))
         keys = [key for key in known if found[key] == known[key]]
         self._record({key: found[key] for key in keys if self._is_own(key, found[key])})
         return keys
 
-    def _is_own(self, key: bytes, copy: _State) -> bool:
+    def _is_own(self, key: bytes, copy: State) -> bool:
         """True if the export may replace `copy`. Hash fields that have expired since it was written are no change."""
-        if self.overwrites or copy == _ABSENT or self.copies.is_own(key, copy.fingerprint):
+        if self.overwrites or copy == NO_VALUE or self.copies.is_own(key, copy.fingerprint):
             return True
         for expiry_ms, share in self.copies.expiring(key):
             copy = copy._replace(digest=copy.digest + share)
             if self.copies.is_own(key, copy.fingerprint):
                 # If their time has not come, a client has deleted these fields.
-                clock = self.retrier.request(partial(self.shard.server.info, b"server")).get("server_time_usec")
-                return expiry_ms <= (int(clock) / 1000 if clock else time.time() * 1000)
+                return expiry_ms <= self.retrier.request(partial(redis_time_ms, self.shard.server))
         return False
 
     def reconcile(self, keys: list[bytes]) -> Comparison:
@@ -97,7 +75,7 @@ class ExportCopier:
         found = self._states(self._read_redis, keys)
         reasons = {}
         outdated = []
-        current: dict[bytes, _State] = {}
+        current: dict[bytes, State] = {}
         for key, copy in found.items():
             is_own = self._is_own(key, copy)
             if originals[key].refusal:
@@ -117,7 +95,7 @@ class ExportCopier:
         refused |= {key: found[key].refusal or _STILL_DIFFERS_REASON for key in found if found[key] != originals[key]}
         return Comparison(len(outdated) - len(refused), reasons | refused)
 
-    def _replace(self, keys: list[bytes]) -> tuple[dict[bytes, _State], dict[bytes, str]]:
+    def _replace(self, keys: list[bytes]) -> tuple[dict[bytes, State], dict[bytes, str]]:
         """Copy `keys`. Return what Redis holds afterwards, and the reason for each refused key."""
 
         def write(left: list[bytes], reasons: dict[bytes, str]) -> None:
@@ -135,12 +113,12 @@ class ExportCopier:
         self._record(written)
         return written, {key: reason for key, reason in reasons.items() if reason}
 
-    def _record(self, states: dict[bytes, _State]) -> None:
+    def _record(self, states: dict[bytes, State]) -> None:
         self.copies.record(
             {key: state.fingerprint for key, state in states.items() if state.digest},
             {key: state.expiring for key, state in states.items() if state.expiring},
         )
-        self.copies.remove([key for key, state in states.items() if state == _ABSENT])
+        self.copies.remove([key for key, state in states.items() if state == NO_VALUE])
 
     def _check_room(self, commands: list[Command]) -> None:
         """Stop before Redis would evict keys for `commands`, which it holds both in its input buffer and as data."""
@@ -161,35 +139,5 @@ class ExportCopier:
     def _read_redis(self, keys: list[bytes]) -> Iterator[KeyContent]:
         return contents.read_keys(self.shard, keys)
 
-    def _states(self, read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes]) -> dict[bytes, _State]:
-        return self.retrier.for_keys(keys, partial(_read_states, read))
-
-
-def _read_states(
-    read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes], states: dict[bytes, _State]
-) -> None:
-    for content in read(keys):
-        states[content.key] = _state_of(content)
-
-
-def _state_of(content: KeyContent) -> _State:
-    expiring: Counter[int] = Counter()
-    try:
-        digest = contents.digest(content._replace(commands=_tally_expiring(content, expiring)))
-    except KeyRefused as error:
-        return _State(refusal=str(error))
-    digest -= expiring.pop(0, 0)  # These fields have expired during the read.
-    return _State(digest, content.expires_ms, tuple(sorted(expiring.items()))) if digest else _ABSENT
-
-
-def _tally_expiring(content: KeyContent, expiring: Counter[int]) -> Iterator[Command]:
-    """Yield the commands of `content`, and add each hash field's share of the digest to `expiring`, by its expiry."""
-    values: dict[bytes, bytes] = {}
-    for command in content.commands:
-        if command[0] == b"HSET":
-            values = dict(zip(command[2::2], command[3::2], strict=True))
-        elif command[0] == b"HPEXPIREAT":
-            field = command[-1]
-            own = [(b"HSET", content.key, field, values[field]), command]
-            expiring[int(command[2])] += contents.digest(content._replace(commands=iter(own)))
-        yield command
+    def _states(self, read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes]) -> dict[bytes, State]:
+        return self.retrier.for_keys(keys, partial(read_states, read))

@@ -13,10 +13,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from quorate.base.errors import CallerError
+from quorate.cli.import_export.redis.states import Expiring
 from quorate.server.directory.json_files import raise_os_errors_as
 
-Expiring = tuple[tuple[int, int], ...]
-"""For a hash: each time at which fields expire, in order, with their share of the key's digest."""
 _ADVICE = "Choose another file with --journal"
 _SCHEMA = """
 PRAGMA locking_mode = EXCLUSIVE;

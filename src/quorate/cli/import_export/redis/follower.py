@@ -12,26 +12,23 @@ So the end needs no pass over all keys. Redis's DUMP and replication are rejecte
 
 from __future__ import annotations
 
-import signal
-import sqlite3
-import sys
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from functools import partial
 from math import inf
 from typing import Final
-
-import click
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable_line
 from quorate.cli.import_export.journal import ImportSettings
 from quorate.cli.import_export.redis.change_feed import PING_INTERVAL_S, ChangeFeed
-from quorate.cli.import_export.redis.copied_keys import Batch, CopiedKeys
-from quorate.cli.import_export.redis.copier import ABSENT, KEYS_PER_REQUEST, Copier, Retrier
+from quorate.cli.import_export.redis.console import Console
+from quorate.cli.import_export.redis.copied_keys import Batch
+from quorate.cli.import_export.redis.copier import KEYS_PER_REQUEST, Copier, Retrier
 from quorate.cli.import_export.redis.import_journal import Journal
-from quorate.cli.import_export.redis.import_report import Report, copy_libraries
+from quorate.cli.import_export.redis.import_options import RedisOptions
+from quorate.cli.import_export.redis.import_report import Result, copy_libraries
 from quorate.cli.import_export.redis.mirror import Mirror, Updated
 from quorate.cli.import_export.redis.servers import Server
 from quorate.cli.import_export.redis.source import Address, Source, wait_for_primary
@@ -44,97 +41,33 @@ IDLE_CHECK_INTERVAL_S: Final = 1.0
 SLOTS_CHECK_INTERVAL_S: Final = 10.0
 SAMPLED_KEYS: Final = 100
 """The number of keys that are looked up in Quorate at the end, to notice if it was flushed."""
-_LOG_INTERVAL_S: Final = 10.0
 
 
-def follow(
-    source: Source, targets: dict[int, Server], journal: Journal, settings: ImportSettings, report: Report
-) -> None:
-    """Follow `source` until Ctrl-C, and put the outcome in `report`."""
-    try:
-        with ExitStack() as stack:
-            console = stack.enter_context(_console())
-            feeds = {
-                address: stack.enter_context(closing(ChangeFeed(source.new_server(address), settings.patience_s)))
-                for address in source.primaries
-            }
-            copied = stack.enter_context(closing(CopiedKeys(journal)))
-            follower = _Follower(source, targets, feeds, copied, settings, report, console)
-            follower.copy_all()
-            journal.note_all_copied(source.shards, copied.count)
-            follower.keep_up()
-            follower.finish()
-    except sqlite3.Error as error:
-        raise CallerError(
-            f"cannot list the copied keys in TMPDIR: {error}. Make room, and run the command again"
-        ) from None
+class Follower:
+    """Follows `source` until Ctrl-C. The journal then has the keys that differ."""
 
-
-class _Console:
-    """Shows the progress: in one line of a terminal, or else in a new line now and then. It also notices Ctrl-C."""
-
-    def __init__(self) -> None:
-        self.is_finishing = False
-        self._is_terminal = sys.stderr.isatty()
-        self._shown_s = -inf
-        self._has_confirmed = False
-
-    def on_interrupt(self, *_: object) -> None:
-        if self.is_finishing:
-            raise KeyboardInterrupt
-        self.is_finishing = True
-
-    def show(self, status: str) -> None:
-        if self.is_finishing and not self._has_confirmed:
-            self._has_confirmed = True
-            self.say("finishing the move. To abort it, press Ctrl-C again")
-        if time.monotonic() - self._shown_s >= (0.2 if self._is_terminal else _LOG_INTERVAL_S):
-            self._shown_s = time.monotonic()
-            self.clear()
-            click.echo(status, nl=not self._is_terminal, err=True)
-
-    def say(self, text: str) -> None:
-        self.clear()
-        click.echo(printable_line(text), err=True)
-        self._shown_s = -inf
-
-    def clear(self) -> None:
-        if self._is_terminal:
-            click.echo("\r\x1b[K", nl=False, err=True)
-
-
-@contextmanager
-def _console() -> Iterator[_Console]:
-    console = _Console()
-    before = signal.signal(signal.SIGINT, console.on_interrupt)
-    try:
-        yield console
-    finally:
-        signal.signal(signal.SIGINT, before)
-        console.clear()
-
-
-class _Follower:
     def __init__(
         self,
         source: Source,
         targets: dict[int, Server],
-        feeds: dict[Address, ChangeFeed],
-        copied: CopiedKeys,
+        journal: Journal,
         settings: ImportSettings,
-        report: Report,
-        console: _Console,
+        options: RedisOptions,
+        result: Result,
+        console: Console,
     ) -> None:
         self._source = source
         self._targets = targets
-        self._feeds = feeds
-        self._copied = copied
-        self._report = report
+        self._feeds: dict[Address, ChangeFeed] = {}
+        self._journal = journal
+        self._copied = journal.copied
+        self._options = options
+        self._result = result
         self._console = console
         self._patience_s = settings.patience_s
         self._batch_size = settings.concurrency * KEYS_PER_REQUEST
         self._retrier = Retrier(tuple(shard.server for shard in source.shards), settings.patience_s)
-        self._mirror = Mirror(copied, report.result)
+        self._mirror = Mirror(journal.copied, options, result)
         self._copiers: dict[tuple[Address, int], Copier] = {}
         """One for each database that has had keys, at each primary."""
         self._swaps = self._retrier.request(source.count_swaps)
@@ -148,7 +81,20 @@ class _Follower:
         """The last key that had to be written or deleted."""
         self._has_warned = False
 
-    def copy_all(self) -> None:
+    def run(self) -> None:
+        self._console.is_following = True
+        with ExitStack() as stack:
+            stack.callback(self._console.clear)
+            is_selected = self._options.selection.matches_in_any_database
+            for address in self._source.primaries:
+                feed = ChangeFeed(self._source.new_server(address), self._patience_s, is_selected)
+                self._feeds[address] = stack.enter_context(closing(feed))
+            self._copy_all()
+            self._journal.note_all_copied(self._source.shards)
+            self._keep_up()
+            self._finish()
+
+    def _copy_all(self) -> None:
         began_s = time.monotonic()
         self._survey()
         self._compare_all()
@@ -159,7 +105,7 @@ class _Follower:
             f"copied {self._copied.count} keys, and following Redis. To finish, stop its writers, and press Ctrl-C"
         )
 
-    def keep_up(self) -> None:
+    def _keep_up(self) -> None:
         checked_s = slots_checked_s = time.monotonic()
         while not self._console.is_finishing:
             time.sleep(PING_INTERVAL_S)
@@ -172,7 +118,7 @@ class _Follower:
                 self._catch_up()
                 self._show()
 
-    def finish(self) -> None:
+    def _finish(self) -> None:
         """Copy the last changes, and repeat that until Redis has been quiet."""
         self._show()
         self._retrier.request(partial(wait_for_primary, self._source.shards[0].server, self._patience_s))
@@ -187,9 +133,6 @@ class _Follower:
             time.sleep(max(0.0, self._changed_s + QUIET_S - time.monotonic()))
         self._retrier.request(self._source.check_slots)
         self._copy_libraries()
-        self._report.result.compared = self._copied.count
-        for database, key, problem in self._copied.problems():
-            self._report.reject(database, key, problem)
 
     def _is_final(self) -> bool:
         """Check what notices do not cover, and then the notices. True if no key has changed for `QUIET_S`."""
@@ -203,11 +146,13 @@ class _Follower:
 
     def _check_sample(self) -> None:
         for copier, keys in self._with_copiers(self._copied.sample(SAMPLED_KEYS)):
-            if lacking := copier.lacking_copies(keys):
+            if lacking := copier.without_copies(keys):
                 time.sleep(QUIET_S)  # A key may have been written just now, or be about to expire in Redis too.
                 self._copy_announced(time.monotonic())
-                if copier.lacking_copies(lacking):
+                if copier.compare(lacking).differing:
                     self._gap = "copied keys are missing in Quorate"
+                    if lacking == keys:
+                        self._mirror.flushed_databases.add(copier.shard.database)
 
     def _catch_up(self, since_s: float = -inf) -> None:
         """Copy the changes so far, which include all before the monotonic time `since_s`."""
@@ -234,23 +179,24 @@ class _Follower:
 
     def _survey(self) -> None:
         """Look for new databases, hashes with TTLs on fields, SWAPDB, evictions and a replica without its primary."""
-        shards, self._report.result.other_databases = self._retrier.request(self._source.survey)
+        # SWAPDB comes first, so that the list of databases is never older than the swap that it must cover.
+        if (swaps := self._retrier.request(self._source.count_swaps)) != self._swaps:
+            self._swaps, self._gap = swaps, "Redis has run SWAPDB"
+        shards, self._result.other_databases = self._retrier.request(self._source.survey)
+        used = {self._source.database or 0, *self._copied.databases}
         for shard in shards:
-            if shard.keys or shard.database in (self._source.database or 0, *self._copied.databases):
+            if shard.keys or shard.database in used:
                 self._copiers[shard.address, shard.database] = Copier(
                     shard, self._targets[shard.database], self._patience_s
                 )
-        if (swaps := self._retrier.request(self._source.count_swaps)) != self._swaps:
-            self._swaps, self._gap = swaps, "Redis has run SWAPDB"
 
     def _compare_all(self) -> None:
         for copier, keys in self._with_copiers(self._copied.batches(self._batch_size)):
-            self._reconcile(copier, [key for key, kind in copier.types(keys).items() if kind == ABSENT])
+            self._note_changes(self._mirror.remove_deleted(copier, keys), time.monotonic())
+            self._show()
             self._relieve_feeds()
         for place in list(self._copiers):
-            cursor = ""
-            while cursor != "0":
-                cursor, keys = self._copiers[place].scan(cursor or "0", self._batch_size)
+            for keys in self._mirror.pages(self._copiers[place], self._batch_size):
                 self._reconcile(self._copiers[place], keys)
                 self._relieve_feeds()
 
@@ -280,14 +226,13 @@ class _Follower:
 
     def _with_copiers(self, batches: Iterable[Batch]) -> Iterator[tuple[Copier, list[bytes]]]:
         for database, keys in batches:
-            by_address: dict[Address, list[bytes]] = {}
-            for key in keys:
-                by_address.setdefault(self._source.shard_of(database, key).address, []).append(key)
-            yield from [(self._copiers[address, database], own) for address, own in by_address.items()]
+            for shard, own in self._source.by_shard(database, keys):
+                yield self._copiers[shard.address, database], own
 
     def _copy_libraries(self) -> None:
         database = self._source.database or 0
-        copy_libraries([one for one in self._copiers.values() if one.shard.database == database], self._report.result)
+        primaries = [one for one in self._copiers.values() if one.shard.database == database]
+        copy_libraries(primaries, self._journal, self._options.overwrites, self._result)
 
     def _show(self) -> None:
         if self._complete_s is None:

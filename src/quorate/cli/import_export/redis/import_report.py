@@ -7,18 +7,18 @@ from typing import IO
 
 import click
 import msgspec
+from xxhash import xxh3_128_hexdigest
 
 from quorate.base.errors import Forbidden
 from quorate.base.plain_text import printable_line
 from quorate.cli.import_export.journal import REJECTS_SHOWN_MAX
 from quorate.cli.import_export.redis.copier import Copier
+from quorate.cli.import_export.redis.import_journal import Journal
 from quorate.cli.import_export.redis.servers import KeyRefused
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import show_message
 
-STILL_DIFFERS_REASON = (
-    "the key differs after it was copied again. Stop the clients that write it, and run the import again"
-)
+NOT_OWN_REASON = "a client has written or deleted this in Quorate. To replace it with Redis's, add --overwrite"
 
 
 class Result(msgspec.Struct):
@@ -55,7 +55,7 @@ class Report:
             self.examples.append(f"  {printable_line(key[:200])}: {printable_line(why)}")
 
 
-def copy_libraries(primaries: list[Copier], result: Result) -> None:
+def copy_libraries(primaries: list[Copier], journal: Journal, overwrites: bool, result: Result) -> None:
     """Copy the function libraries. `primaries` has one copier for each primary."""
     result.libraries, result.rejected_libraries = 0, {}
     try:
@@ -63,13 +63,20 @@ def copy_libraries(primaries: list[Copier], result: Result) -> None:
     except Forbidden as error:  # A user who may only read keys can still import them, without the libraries.
         click.echo(f"warning: function libraries were not copied: {printable_line(str(error))}", err=True)
         return
+    hashes = journal.position.libraries
     for name, code in {name: code for own in found for name, code in own.items()}.items():
         try:
             if any(own.get(name, code) != code for own in found):
                 raise KeyRefused(
                     "the Redis primaries have different versions of this library. Load the same version on all of them"
                 )
-            primaries[0].load_library(code)
+            held = primaries[0].copied_libraries().get(name)
+            if held != code:
+                if not overwrites and hashes.get(name) != (held and xxh3_128_hexdigest(held)):
+                    raise KeyRefused(NOT_OWN_REASON)
+                primaries[0].load_library(code)
+            hashes[name] = xxh3_128_hexdigest(code)
+            journal.save()
             result.libraries += 1
         except (KeyRefused, Forbidden) as error:
             result.rejected_libraries[printable_line(name)] = printable_line(str(error))

@@ -12,7 +12,7 @@ import asyncio
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from itertools import cycle
 from pathlib import Path
@@ -22,17 +22,20 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.connections.link import CONNECT_TIMEOUT_S
 from quorate.cli.connections.size_limits import warn_about_limits
 from quorate.cli.connections.tls import wrap_in_tls
-from quorate.cli.exit_codes import ERROR, OK
+from quorate.cli.exit_codes import ERROR, OK, NotFound
 from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.journal import (
     ImportSettings,
     RedisTls,
     check_output_paths,
 )
-from quorate.cli.import_export.redis.copier import KEYS_PER_REQUEST, Copier
-from quorate.cli.import_export.redis.follower import follow
-from quorate.cli.import_export.redis.import_journal import Journal, Position, cursor_name
-from quorate.cli.import_export.redis.import_report import STILL_DIFFERS_REASON, Report, copy_libraries, print_summary
+from quorate.cli.import_export.redis.console import Console, open_console
+from quorate.cli.import_export.redis.copier import ABSENT, KEYS_PER_REQUEST, Copier
+from quorate.cli.import_export.redis.follower import Follower
+from quorate.cli.import_export.redis.import_journal import Journal, Position, cursor_name, open_journal
+from quorate.cli.import_export.redis.import_options import NameSelection, RedisOptions
+from quorate.cli.import_export.redis.import_report import Report, Result, copy_libraries, print_summary
+from quorate.cli.import_export.redis.mirror import Mirror
 from quorate.cli.import_export.redis.servers import Command, Server
 from quorate.cli.import_export.redis.source import Shard, Source, wait_for_primary
 from quorate.cli.output.tables import progress_bar, show_message
@@ -40,16 +43,30 @@ from quorate.client.wire.credentials import login_arguments
 from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import raise_os_errors_as
 
+_FLUSHED_KEYS_MIN = 100
+"""A database of Redis counts as flushed if it has none of at least this many copied keys, or if all are empty."""
 
-def import_redis(url: str, tls: RedisTls, settings: ImportSettings, follows: bool, as_json: bool) -> int:
+
+def import_redis(url: str, tls: RedisTls, settings: ImportSettings, options: RedisOptions, as_json: bool) -> int:
+    with open_console() as console:
+        report = _run_import(url, tls, settings, options, console)
+        result = report.result
+        if options.selection != NameSelection() and not (result.compared or result.deleted):
+            raise NotFound("nothing was imported: no key of Redis is selected. Check --bucket and --prefix")
+        print_summary(result, report.examples, as_json)
+    return ERROR if result.rejected or result.rejected_libraries else OK
+
+
+def _run_import(url: str, tls: RedisTls, settings: ImportSettings, options: RedisOptions, console: Console) -> Report:
     began = time.monotonic()
     with closing(Source(url, tls)) as source, ExitStack() as stack:
         wait_for_primary(source.shards[0].server, settings.patience_s)
         name = "-".join(map(str, ["redis", *source.address, *([] if source.database is None else [source.database])]))
-        wanted = Position(asyncio.run(fetch_cluster_id(settings)), source.run_ids, source.database)
+        cluster_id = asyncio.run(fetch_cluster_id(settings))
+        wanted = Position(cluster_id, source.run_ids, source.database, options.selection, source.replication_ids)
         journal_path, rejects_path = settings.journal_and_report_paths(Path(name))
         check_output_paths(journal_path, rejects_path, [path for path in tls if path])
-        journal = Journal(journal_path, wanted, settings.restart)
+        journal = stack.enter_context(open_journal(journal_path, wanted, settings.restart))
         if journal.resumed:
             show_message(f"resuming after {journal.position.copied} keys ({journal.path})", err=True)
         warn_about_limits(settings.cluster)
@@ -58,20 +75,25 @@ def import_redis(url: str, tls: RedisTls, settings: ImportSettings, follows: boo
             stack.callback(target.close)
         report = Report(stack.enter_context(open_rejects_file(rejects_path)))
         try:
-            if follows:
-                follow(source, targets, journal, settings, report)
+            migration = _Migration(source, targets, journal, settings, options, report.result)
+            if not options.overwrites:
+                migration.refuse_flushed_source()
+            if options.follows:
+                Follower(source, targets, journal, settings, options, report.result, console).run()
             else:
-                _Migration(source, targets, journal, settings, report).run()
+                migration.run()
         except Unavailable as error:
             raise Unavailable(f"{error}\nRun the same command again to resume") from None
+        report.result.compared = journal.copied.count_with_problems()
+        for database, key, problem in journal.copied.problems():
+            report.reject(database, key, problem)
     result = report.result
     result.seconds = round(time.monotonic() - began, 3)
     if result.rejected:
         result.rejects_file = str(rejects_path)
     elif rejects_path.is_file():
         rejects_path.unlink()
-    print_summary(result, report.examples, as_json)
-    return ERROR if result.rejected or result.rejected_libraries else OK
+    return report
 
 
 async def fetch_cluster_id(settings: ImportSettings) -> str:
@@ -101,16 +123,45 @@ def open_rejects_file(path: Path) -> IO[str]:
 
 class _Migration:
     def __init__(
-        self, source: Source, targets: dict[int, Server], journal: Journal, settings: ImportSettings, report: Report
+        self,
+        source: Source,
+        targets: dict[int, Server],
+        journal: Journal,
+        settings: ImportSettings,
+        options: RedisOptions,
+        result: Result,
     ) -> None:
         self._source = source
         self._journal = journal
-        self._report = report
+        self._options = options
+        self._mirror = Mirror(journal.copied, options, result)
         self._batch_size = settings.concurrency * KEYS_PER_REQUEST
         self._copiers_by_shard = {
             shard: Copier(shard, targets[shard.database], settings.patience_s) for shard in source.shards
         }
-        self._result = report.result
+        self._result = result
+
+    def refuse_flushed_source(self) -> None:
+        """Raise `CallerError` if a database has lost all keys since the last run, so that only their copies exist."""
+        count_min = _FLUSHED_KEYS_MIN if any(shard.keys for shard in self._source.shards) else 1
+        for database in self._journal.copied.databases:
+            if (count := self._count_orphaned_copies(database)) >= count_min:
+                raise CallerError(
+                    f"database {database} of Redis has none of the {count} keys that were copied, so it may have been "
+                    "flushed. To keep the copies, add --restart. To delete them, add --overwrite"
+                )
+
+    def _count_orphaned_copies(self, database: int) -> int:
+        """Return the number of copies in Quorate, or 0 as soon as Redis turns out to have one of their keys."""
+        count = 0
+        for copier, keys in self._copied_batches(database):
+            if copier.shard.database != database:
+                break
+            for part in self._mirror.rate.paced(keys):
+                if any(kind != ABSENT for kind in copier.types(part).values()):
+                    return 0
+                count += len(part) - len(copier.without_copies(part))
+        return count
 
     def run(self) -> None:
         # Skip empty databases other than 0: Redis may have fewer than 16, and refuses to select one that it lacks.
@@ -119,11 +170,12 @@ class _Migration:
         with progress_bar(total, time_left=True) as show:
             for shard in shards:
                 self._copy_shard(shard, show)
-        self._result.imported = self._journal.position.copied
         with progress_bar(total, time_left=True) as show:
             self._remove_deleted(show)
             for shard in shards:
                 self._compare_shard(shard, show)
+        self._result.updated += self._result.imported  # The first pass has missed these keys.
+        self._result.imported = self._journal.position.copied
         self._source.check_slots()
         for shard in shards:
             self._copiers_by_shard[shard].check_source()
@@ -133,7 +185,7 @@ class _Migration:
     def _copy_libraries(self) -> None:
         database = self._source.database or 0
         primaries = [copier for shard, copier in self._copiers_by_shard.items() if shard.database == database]
-        copy_libraries(primaries, self._result)
+        copy_libraries(primaries, self._journal, self._options.overwrites, self._result)
 
     def _check_databases(self, copied: list[Shard]) -> None:
         missed = self._source.used_databases() - {(shard.address, shard.database) for shard in copied}
@@ -149,35 +201,26 @@ class _Migration:
         position, copier = self._journal.position, self._copiers_by_shard[shard]
         name = cursor_name(shard)
         while (cursor := position.cursors.get(name, "0")) is not None:
-            following, keys = copier.scan(cursor, self._batch_size)
-            self._journal.save(shard.database, keys)
-            position.copied += len(keys) - len(copier.copy(keys))
+            following, keys = self._mirror.scan(copier, cursor, self._batch_size)
+            position.copied += self._mirror.copy_new(copier, keys)
             position.cursors[name] = None if following == "0" else following
+            if keys or following == "0":
+                self._journal.save()
             show(position.copied, f"{position.copied} keys copied")
-        self._journal.save()
+
+    def _copied_batches(self, first_database: int = 0) -> Iterator[tuple[Copier, list[bytes]]]:
+        for database, keys in self._journal.copied.batches(self._batch_size, first_database=first_database):
+            for shard, own in self._source.by_shard(database, keys):
+                yield self._copiers_by_shard[shard], own
 
     def _remove_deleted(self, show: Callable[[float, str], None]) -> None:
-        for database, keys in self._journal.names(self._batch_size):
-            by_shard: dict[Shard, list[bytes]] = {}
-            for key in keys:
-                by_shard.setdefault(self._source.shard_of(database, key), []).append(key)
-            self._result.deleted += sum(
-                self._copiers_by_shard[shard].remove_deleted(own) for shard, own in by_shard.items()
-            )
+        for copier, keys in self._copied_batches():
+            self._mirror.remove_deleted(copier, keys)
             show(0, f"looking for deleted keys: {self._result.deleted} found")
 
     def _compare_shard(self, shard: Shard, show: Callable[[float, str], None]) -> None:
-        result, copier, cursor = self._result, self._copiers_by_shard[shard], ""
-        while cursor != "0":
-            cursor, keys = copier.scan(cursor or "0", self._batch_size)
-            if changed := copier.differing_keys(keys):
-                self._journal.save(shard.database, changed)
-                reasons = copier.copy(changed, persist=True)
-                reasons |= dict.fromkeys(
-                    copier.differing_keys([k for k in changed if k not in reasons]), STILL_DIFFERS_REASON
-                )
-                result.updated += len(changed) - len(reasons)
-                for key, why in reasons.items():
-                    self._report.reject(shard.database, key, why)
+        result, copier = self._result, self._copiers_by_shard[shard]
+        for keys in self._mirror.pages(copier, self._batch_size):
+            self._mirror.update(copier, keys, compares_first=True)
             result.compared += len(keys)
             show(result.compared, f"{result.compared} keys compared")

@@ -24,7 +24,15 @@ from quorate.base.limits import KIB, MIB
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.tls import client_context
 from quorate.cli.import_export.journal import RedisTls
-from quorate.cli.import_export.redis.servers import PAGE_BYTES, RESHARDED_MESSAGE, Command, Info, KeyRefused, Server
+from quorate.cli.import_export.redis.servers import (
+    PAGE_BYTES,
+    RESHARDED_MESSAGE,
+    RESTARTED_ADVICE,
+    Command,
+    Info,
+    KeyRefused,
+    Server,
+)
 from quorate.cli.output.tables import show_message
 
 PORT_DEFAULT = 6379
@@ -81,6 +89,8 @@ class Source:
         self.run_ids: list[str] = []
         """The run id of each primary. It changes when a primary restarts or is replaced, which invalidates its
         cursors."""
+        self.replication_ids: list[str] = []
+        """The `replication_id` of each of these servers."""
         self.shards: list[Shard] = []
         self.primaries = sorted({address for *_, address in self.slots}) or [self.address]
         for address in self.primaries:
@@ -132,6 +142,12 @@ class Source:
         address = next((found for first, last, found in self.slots if first <= slot <= last), self.address)
         return next(shard for shard in self.shards if (shard.address, shard.database) == (address, database))
 
+    def by_shard(self, database: int, keys: list[bytes]) -> list[tuple[Shard, list[bytes]]]:
+        groups: dict[Shard, list[bytes]] = {}
+        for key in keys:
+            groups.setdefault(self.shard_of(database, key), []).append(key)
+        return list(groups.items())
+
     def used_databases(self) -> set[tuple[Address, int]]:
         """Return the primary and number of each database that has keys now."""
         used: set[tuple[Address, int]] = set()
@@ -151,6 +167,7 @@ class Source:
         with closing(self._make_server(address, 0)) as server:
             info = server.info()
         self.run_ids.append(info.get("run_id", ""))
+        self.replication_ids.append(replication_id(info))
         wanted = _used_databases(info) if self.database is None else {self.database}
         _check_database_numbers(wanted)
         recent = int(info.get("redis_version", "0").partition(".")[0]) >= 7
@@ -232,17 +249,20 @@ class HealthWatcher:
 
     def __init__(self, info: Info) -> None:
         self._evicted_keys_at_start = int(info.get("evicted_keys", 0))
+        self._replication_id = replication_id(info)
 
     def check(self, server: Server) -> ReplyLimits:
         """Return the current limits for requests to `server`.
 
-        Raises `CallerError` if Redis evicts keys or is about to, and `Unavailable` if it has lost its primary.
+        Raises `CallerError` if Redis evicts keys, is about to, or now has the data of another primary. Raises
+        `Unavailable` if it has lost its primary.
         """
         return self.judge(server, server.info())
 
     def judge(self, server: Server, info: Info) -> ReplyLimits:
         """Like `check`, with an `info` that was just read."""
         _check_replication_link(server, info)
+        self._check_same_primary(server, info)
         limit = int(info.get("maxmemory", 0))
         used = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
         advice = f"Raise its limit (`CONFIG SET maxmemory {max(limit, used) * 5 // 4 // MIB + 16}mb`), and run again"
@@ -258,6 +278,17 @@ class HealthWatcher:
         if free < SOURCE_FREE_MEMORY_BYTES_MIN:
             raise CallerError(f"{server.name} is full, so reading it would make it evict keys. {advice}")
         return ReplyLimits(page_bytes, free // 2)
+
+    def _check_same_primary(self, server: Server, info: Info) -> None:
+        if replication_id(info) == self._replication_id:
+            return
+        if not is_replica(info):
+            raise CallerError(
+                f"{server.name} is no longer a replica, so it may lack writes. Import from the server that your "
+                "clients write to, with --restart"
+            )
+        event = "is a replica whose primary has restarted or changed" if self._replication_id else "became a replica"
+        raise CallerError(f"{server.name} {event} during the copy. {RESTARTED_ADVICE}")
 
 
 def wait_for_primary(server: Server, patience_s: float) -> None:
@@ -282,6 +313,16 @@ def wait_for_primary(server: Server, patience_s: float) -> None:
 
 def is_replica(info: Info) -> bool:
     return info.get("role") in ("slave", "replica")
+
+
+def replication_id(info: Info) -> str:
+    """Identify the history that a replica follows, which changes if its primary restarts. Empty for a primary."""
+    return info.get("master_replid", "unknown") if is_replica(info) else ""
+
+
+def redis_time_ms(server: Server) -> int:
+    clock = server.info(b"server").get("server_time_usec")
+    return int(clock) // 1000 if clock else int(time.time() * 1000)
 
 
 def _check_replication_link(server: Server, info: Info) -> None:

@@ -62,10 +62,17 @@ def _rebuild_group(server: Server, key: bytes, group: dict[bytes, Any]) -> Itera
     name, read = group[b"name"], group.get(b"entries-read")
     position = () if read is None else (b"ENTRIESREAD", b"%d" % read)
     yield b"XGROUP", b"CREATE", key, name, group[b"last-delivered-id"], *position
-    for consumer in server.call(b"XINFO", b"CONSUMERS", key, name):
-        yield b"XGROUP", b"CREATECONSUMER", key, name, _pairs_to_dict(consumer)[b"name"]
+    consumers = [_pairs_to_dict(row)[b"name"] for row in server.call(b"XINFO", b"CONSUMERS", key, name)]
+    for consumer in consumers:
+        yield b"XGROUP", b"CREATECONSUMER", key, name, consumer
     for entry_id, owner, idle_ms, deliveries in _read_pending_entries(server, key, group):
-        options = b"RETRYCOUNT", b"%d" % deliveries, b"IDLE", b"%d" % idle_ms, b"FORCE", b"JUSTID"
+        # An entry that XNACK has released has no owner, and the idle time -1. It goes to a consumer with an empty
+        # name, and looks so old that any consumer can claim it.
+        if not owner and owner not in consumers:
+            consumers.append(owner)
+            yield b"XGROUP", b"CREATECONSUMER", key, name, owner
+        age = (b"TIME", b"1") if idle_ms < 0 else (b"IDLE", b"%d" % idle_ms)
+        options = b"RETRYCOUNT", b"%d" % deliveries, *age, b"FORCE", b"JUSTID"
         yield b"XCLAIM", key, name, owner, b"0", entry_id, *options
 
 
