@@ -329,7 +329,7 @@ def test_a_termination_or_a_closed_pipe_finishes_the_move(start_redis, importer,
         cwd=tmp_path,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),  # noqa: PLW1509 - `nohup` may run the tests
+        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),  # noqa: PLW1509 - nohup may run the tests
     )
     assert any(b"Ctrl-C" in line for line in process.stdout)
     redis.xgroup_create("jobs", "workers", "0")  # Only the end of the move copies this.

@@ -46,7 +46,8 @@ SYNTAX: Final = {
                 "for all, it counts the keys that a rollback would return and hide. The id `LATEST` means the "
                 "latest flush or deletion."),
     "KV.GETPART": ("key [cursor [LIFETIMES]]",
-                   "Returns `[value, content type, expiry, members, cursor]`: the next part of a large collection."),
+                   "Returns `[value, content type, expiry, members, cursor]`: the next part of a large collection. "
+                   "`LIFETIMES` adds whether the expiry is the bucket's, and the write time."),
     "KV.PUTPART": ("key earlier-members content-type value [CTX context] [TTL seconds] [PXAT unix-ms] [RETRY]",
                    "Adds such a part. Write the first with `KV.PUT`, and pass its reply as `CTX`. `RETRY` prevents "
                    "adding it twice. Returns `OK`, or `UNCHECKED` if the context could not be checked."),

@@ -7,6 +7,8 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec.structs import replace
+
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.base.limits import CLOCK_TOLERANCE_MS, LIST_PAGE_KEYS_MAX
@@ -127,7 +129,7 @@ class BucketSource:
     async def get(self, key: str) -> list[Value]:
         command = _with_arguments(commands.get_command(self.bucket, key, None), b"LIFETIMES")
         _, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
-        return [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows]
+        return [replace(read_value(row[0], row[1], *row[3:5]), written_ms=row[2]) for row in rows]
 
     async def part(self, key: bytes, cursor: bytes) -> list[Any]:
         """Read the part of a large collection that begins at `cursor`."""

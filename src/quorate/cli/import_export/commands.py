@@ -28,6 +28,7 @@ from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_items import open_items
 from quorate.cli.import_export.exporter import (
     check_empty_export,
+    compressor_for,
     export_bucket,
     is_stream,
     open_output,
@@ -314,12 +315,13 @@ class _ExportFile(PathOrS3):
 
 @click.command(
     "export",
-    epilog="\b\nExamples:\n  quorate export carts carts.jsonl\n  quorate export carts | gzip > carts.jsonl.gz\n"
+    epilog="\b\nExamples:\n  quorate export carts carts.jsonl\n  quorate export carts carts.jsonl.gz --plain\n"
     "  quorate export dynamodb.orders --key c7\n  quorate export redis://127.0.0.1:6379",
 )
 @click.argument("bucket", metavar="URL|BUCKET")
 @click.argument("file", required=False, type=_ExportFile(dir_okay=False, allow_dash=True))
 @key_options
+@click.option("--plain", "is_plain", is_flag=True, help="Write decoded values and write times, for other programs.")
 @click.option("--allow-empty", is_flag=True, help="Write an empty export if BUCKET has no keys.")
 @click.option(
     "--accept-partial-transactions", "accepts_partial", is_flag=True,
@@ -344,6 +346,7 @@ def export_command(
     bucket: str,
     file: Path | ObjectStore | None,
     wanted: KeyOptions,
+    is_plain: bool,
     allow_empty: bool,
     accepts_partial: bool,
     as_json: bool,
@@ -352,7 +355,8 @@ def export_command(
     """Write BUCKET to FILE, an s3:// URL or stdout as JSON Lines, or copy all keys to the Redis at URL.
 
     FILE appears when it is complete. Clients can go on writing: the export has all of a transaction's writes to BUCKET,
-    or none. For S3, and for stdout if conflicts=none, it is first written to the temporary folder (TMPDIR).
+    or none. For S3, and for stdout or a compressed FILE if conflicts=none, it is first written to TMPDIR. A name that
+    ends with .gz, .bz2 or .xz is compressed, and that of another format, such as .csv, is refused.
 
     --prefix, --key, --keys-from and --written-between narrow each other. The last selects keys by their last write.
 
@@ -368,9 +372,9 @@ def export_command(
     latest_sibling = options.pop("latest_sibling")
     settings = ImportSettings(**options)
     if bucket.lower().startswith(REDIS_SCHEMES):
-        if file is not None or accepts_partial or wanted.are_given:
+        if file is not None or is_plain or accepts_partial or wanted.are_given:
             raise click.UsageError(
-                "an export to Redis takes no BUCKET, FILE, selection or --accept-partial-transactions"
+                "an export to Redis takes no BUCKET, FILE, selection, --plain or --accept-partial-transactions"
             )
         from quorate.cli.import_export.redis import export  # noqa: PLC0415 - it loads ssl
 
@@ -384,12 +388,18 @@ def export_command(
     cluster, concurrency, patience_s, *_ = settings
     name, patience = bucket_bytes(bucket), RetryWindow(patience_s)
     file = None if isinstance(file, Path) and names_stdout(file) else file
+    compress = compressor_for(file)
     local = upload_on_exit(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
-    with key_filter(cluster, bucket, wanted) as is_selected, local as path, open_output(path) as out:
-        count = asyncio.run(
-            export_bucket(cluster, name, is_selected, out, is_stream(path), accepts_partial, concurrency, patience)
-        )
-        if wanted.are_given and not (count or allow_empty):
+    with key_filter(cluster, bucket, wanted) as is_selected, local as path, open_output(path) as target:
+        to_stream = is_stream(path) or compress is not None
+        with compress(target) if compress else contextlib.nullcontext(target) as out:
+            count = asyncio.run(
+                export_bucket(
+                    cluster, name, is_selected, out, to_stream, is_plain, accepts_partial, concurrency, patience
+                )
+            )
+        is_narrowed = wanted.are_given or (is_plain and name.startswith(BUCKET_PREFIX))
+        if is_narrowed and not (count or allow_empty):
             raise NotFound("nothing was exported: no key is selected. To write an empty export, add --allow-empty")
         if not (count or allow_empty):
             with cluster.link() as link:

@@ -6,7 +6,6 @@ In an ordinary bucket, an item becomes plain JSON, without the types. `table_row
 from __future__ import annotations
 
 from collections.abc import Sequence
-from decimal import Decimal
 from functools import partial
 from typing import Any, BinaryIO, Final, NamedTuple
 
@@ -16,7 +15,8 @@ from quorate.base.errors import CallerError
 from quorate.cli.import_export.export_format import DELETION, JSON_TYPE, Value
 from quorate.cli.import_export.row_keys import key_fields, key_of
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, ROW_BYTES_MAX, LineRows, Rows
-from quorate.data.tables.values import SCALAR_TYPES, SET_TYPES, checked_item, kind_of
+from quorate.cli.output.plain_values import to_plain_json
+from quorate.data.tables.values import SCALAR_TYPES, checked_item, kind_of
 
 BATCH_REQUESTS: Final = ("PutRequest", "DeleteRequest")
 TRANSACTION_ACTIONS: Final = ("Put", "Delete", "Update", "ConditionCheck")
@@ -153,12 +153,3 @@ def _scalars_of(item: dict[str, Any], names: Sequence[str]) -> dict[str, str]:
         if name not in item or kind_of(item[name]) not in SCALAR_TYPES:
             raise CallerError(f"the item has no string, number or binary in '{name}'")
     return {name: item[name][kind_of(item[name])] for name in names}
-
-
-def to_plain_json(value: dict[str, Any]) -> Any:
-    ((kind, content),) = value.items()
-    if kind == "M":
-        return {name: to_plain_json(one) for name, one in content.items()}
-    if kind == "L" or kind in SET_TYPES:
-        return [to_plain_json(one if kind == "L" else {kind[0]: one}) for one in content]
-    return Decimal(content) if kind == "N" else None if kind == "NULL" else content

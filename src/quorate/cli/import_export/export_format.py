@@ -56,14 +56,19 @@ class Value(msgspec.Struct, frozen=True, gc=False):
     """True if the row deletes its key. Only DynamoDB's files have such rows."""
     is_change: bool = False
     """True for a row of DynamoDB's incremental export, which is meant to replace an earlier one."""
+    written_ms: int = 0
+    """When the value was written, in Unix milliseconds, or 0 if that is unknown. Only `export --plain` shows it."""
 
 
 DELETION = Value(b"", "", 0, deletes=True)
 
 
-def read_value(data: bytes, content_type: bytes, expires_ms: int, follows_bucket: int = 0, *_: object) -> Value:
+def read_value(
+    data: bytes, content_type: bytes, expires_ms: int, follows_bucket: int = 0, written_ms: int = 0, *_: object
+) -> Value:
     """Build a `Value` from the fields of one sibling in a node's reply."""
-    return Value(data, content_type.decode("utf-8", "replace"), expires_ms, 0, bool(expires_ms and follows_bucket))
+    by_bucket = bool(expires_ms and follows_bucket)
+    return Value(data, content_type.decode("utf-8", "replace"), expires_ms, 0, by_bucket, written_ms=written_ms)
 
 
 class _ExportLine(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):

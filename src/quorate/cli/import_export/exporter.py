@@ -7,7 +7,10 @@
 from __future__ import annotations
 
 import asyncio
+import bz2
 import contextlib
+import gzip
+import lzma
 import os
 import sys
 import tempfile
@@ -16,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any, BinaryIO, Final
 
 import click
@@ -29,14 +32,20 @@ from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.bucket_names import has_properties, unknown_bucket_message
 from quorate.cli.connections.link import Cluster, Link
+from quorate.cli.connections.table_descriptions import fetch_table
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess
 from quorate.cli.import_export.export_format import Value, read_value, with_format_marker, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.cli.import_export.s3 import size_or_none
+from quorate.cli.output.json_values import iso_time, key_fields
+from quorate.cli.output.plain_values import encode_plain, plain_values
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.directory.json_files import reason
+
+LineEncoder = Callable[[bytes, list[Value]], bytes]
+Compressor = Callable[[BinaryIO], Any]
 
 ACCEPT_PARTIAL_ADVICE: Final = "add --accept-partial-transactions"
 _SNAPSHOT_ATTEMPTS_MAX: Final = 10
@@ -46,6 +55,47 @@ _NO_SNAPSHOTS_MESSAGE: Final = (
     "changed, wait for the end. If the cluster is below feature level 9, upgrade it and run `quorate level raise`. "
     f"Or {ACCEPT_PARTIAL_ADVICE}"
 )
+_COMPRESSORS_BY_SUFFIX: Final[dict[str, Compressor]] = {
+    ".gz": lambda file: gzip.GzipFile("", "wb", compresslevel=6, fileobj=file),
+    ".bz2": partial(bz2.BZ2File, mode="wb"),
+    ".xz": partial(lzma.LZMAFile, mode="wb", preset=1),
+}
+_SUFFIXES_OF_OTHER_FORMATS: Final = (
+    ".7z", ".age", ".aof", ".arrow", ".avro", ".br", ".bson", ".bzip2", ".cbor", ".csv", ".db", ".feather", ".gpg",
+    ".gzip", ".html", ".ion", ".lz", ".lz4", ".lzma", ".msgpack", ".ods", ".orc", ".parquet", ".pdf", ".pickle", ".pkl",
+    ".rar", ".rdb", ".snappy", ".sql", ".sqlite", ".sqlite3", ".tar", ".tgz", ".toml", ".tsv", ".xls", ".xlsx", ".xml",
+    ".yaml", ".yml", ".zip", ".zst", ".zstd", *_COMPRESSORS_BY_SUFFIX,
+)  # fmt: skip
+
+
+def compressor_for(file: Path | ObjectStore | None) -> Compressor | None:
+    """Return the compressor that the name of `file` asks for. Raises `UsageError` if it names another format."""
+    name = PurePosixPath(str(file or "").lower())
+    compressor = _COMPRESSORS_BY_SUFFIX.get(name.suffix)
+    suffix = PurePosixPath(name.stem).suffix if compressor else name.suffix
+    if suffix in _SUFFIXES_OF_OTHER_FORMATS:
+        raise click.UsageError(
+            f"an export is JSON Lines, and not {suffix}. Name it NAME.jsonl, optionally with .gz, .bz2 or .xz. For "
+            "another format, pipe `quorate export BUCKET --plain` into a converter"
+        )
+    return compressor
+
+
+def _write_plain_line(is_item: bool, key: bytes, values: list[Value]) -> bytes:
+    """Encode a line of `--plain`. With siblings, it has the latest of their times."""
+    written_ms = max(value.written_ms for value in values)
+    if not written_ms:
+        raise CallerError("--plain needs write times, which nodes before 0.17 do not send. Finish the upgrade first")
+    line: dict[str, Any] = {
+        **key_fields(key),
+        "value": plain_values([(value.data, value.content_type) for value in values], is_item),
+        "last_modified": iso_time(written_ms),
+    }
+    if all(value.expires_ms for value in values):
+        line["expires"] = iso_time(max(value.expires_ms or 0 for value in values))
+    if values[0].members_before:
+        line["members_before"] = values[0].members_before
+    return encode_plain(line) + b"\n"
 
 
 def accepts_transactions(properties: dict[str, Any]) -> bool:
@@ -54,7 +104,9 @@ def accepts_transactions(properties: dict[str, Any]) -> bool:
     return "none" in kinds and not properties.get("read_only")
 
 
-async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]]]) -> AsyncIterator[bytes]:
+async def lines_in_parts(
+    key: bytes, read: Callable[[bytes], Awaitable[list[Any]]], encode: LineEncoder
+) -> AsyncIterator[bytes]:
     """Yield the lines of a collection that is too large for one line. `read(cursor)` returns a part, like KV.GETPART.
 
     All lines get the expiry of the first. Otherwise an import could find that only some of them have expired.
@@ -63,7 +115,7 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
     while part := await read(cursor):
         data, content_type, expires_ms, count, cursor, *more = part
         first = first or read_value(b"", content_type, expires_ms, *more)
-        yield write_line(key, [replace(first, data=data, members_before=members)])
+        yield encode(key, [replace(first, data=data, members_before=members)])
         members += count
         if not cursor:
             return
@@ -82,6 +134,7 @@ class Exporter:
     concurrency: int = CONCURRENCY_DEFAULT
     on_page: Callable[[int], None] = lambda count: None
     is_selected: Callable[[bytes], bool] = lambda key: True
+    encode: LineEncoder = write_line
     keys: int = 0
     """The number of keys exported so far."""
 
@@ -93,7 +146,7 @@ class Exporter:
             async for key, values in self._read_rows():
                 if values:
                     self.keys += 1
-                    yield write_line(key.encode("utf-8", "surrogateescape"), values)
+                    yield self.encode(key.encode("utf-8", "surrogateescape"), values)
                     continue
                 reading.append((key, asyncio.create_task(self._read_line(key))))
                 if len(reading) == self.concurrency:
@@ -115,7 +168,8 @@ class Exporter:
         if line is not None:
             return
         name, read_part = key.encode("utf-8", "surrogateescape"), self.source.part
-        async for part in lines_in_parts(name, lambda cursor: self.patience.call(partial(read_part, name, cursor))):
+        parts = lines_in_parts(name, lambda cursor: self.patience.call(partial(read_part, name, cursor)), self.encode)
+        async for part in parts:
             yield part
 
     async def _read_rows(self) -> AsyncIterator[tuple[str, list[Value]]]:
@@ -140,7 +194,7 @@ class Exporter:
             return None
         if not values:
             return b""  # The key was deleted after it was listed.
-        return write_line(key.encode("utf-8", "surrogateescape"), values)
+        return self.encode(key.encode("utf-8", "surrogateescape"), values)
 
 
 @dataclass
@@ -157,6 +211,7 @@ class SnapshotExport:
     on_keys: Callable[[int], None]
     has_ttl: bool = False
     is_selected: Callable[[bytes], bool] = lambda key: True
+    encode: LineEncoder = write_line
     _link: Link | None = None
 
     async def run(self) -> int:
@@ -191,9 +246,10 @@ class SnapshotExport:
             rows = [row for row in rows if self.is_selected(row[0])]
             for key, values, *_ in rows:
                 if values:
-                    self._write_line(write_line(key, [read_value(*value) for value in values]))
+                    self._write_line(self.encode(key, [read_value(*value) for value in values]))
                 else:
-                    async for line in lines_in_parts(key, partial(self._read_with_retries, "PART", number, key)):
+                    read_part = partial(self._read_with_retries, "PART", number, key)
+                    async for line in lines_in_parts(key, read_part, self.encode):
                         self._write_line(line)
             keys += len(rows)
             self.on_keys(keys)
@@ -270,6 +326,7 @@ async def export_bucket(
     is_selected: Callable[[bytes], bool],
     out: BinaryIO,
     to_stream: bool,
+    is_plain: bool,
     accepts_partial: bool,
     concurrency: int,
     patience: RetryWindow,
@@ -285,14 +342,20 @@ async def export_bucket(
     def write(line: bytes) -> None:
         out.write(printable_json(line.decode()).encode() if escapes else line)
 
+    table = fetch_table(cluster, name) if is_plain else None
+    encode = partial(_write_plain_line, table is not None) if is_plain else write_line
+
+    def is_wanted(key: bytes) -> bool:
+        return is_selected(key) and (table is None or key.startswith(table.item_prefix))
+
     async with ClusterAccess(*cluster, patience.attempt_ms) as access:
         properties = await patience.call(access.bucket(name).properties)
-        has_ttl = bool(properties["ttl"])
+        has_ttl = bool(properties["ttl"]) and not is_plain
         if not accepts_partial and accepts_transactions(properties):
             with spool_lines(write) if to_stream else contextlib.nullcontext(out) as file:
-                count = await SnapshotExport(access, name, file, patience, on_page, has_ttl, is_selected).run()
+                count = await SnapshotExport(access, name, file, patience, on_page, has_ttl, is_wanted, encode).run()
         else:
-            exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page, is_selected)
+            exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page, is_wanted, encode)
             names_format = has_ttl
             async for line in exporter.lines():
                 write(with_format_marker(line, names_format))

@@ -63,7 +63,7 @@ class Console:
 
 
 class _Output(io.TextIOBase):
-    """Writes to `stream`. Once that fails, as after the end of `tee`, it calls `on_closed` and discards the text."""
+    """Writes to `stream`. Once that fails, as after the end of tee, it calls `on_closed` and discards the text."""
 
     def __init__(self, stream: TextIO, on_closed: Callable[[], None]) -> None:
         self._stream = stream
@@ -92,6 +92,6 @@ def open_console() -> Iterator[Console]:
         stack.enter_context(redirect_stderr(_Output(sys.stderr, console.on_closed_output)))
         if threading.current_thread() is threading.main_thread():
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-                if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # `nohup` ignores it.
+                if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup ignores it.
                     stack.callback(signal.signal, number, signal.signal(number, console.on_signal))
         yield console

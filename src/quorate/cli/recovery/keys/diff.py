@@ -19,15 +19,15 @@ from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.connections.undos import keys_text
 from quorate.cli.exit_codes import INCOMPLETE, OK
 from quorate.cli.output.json_values import iso_time, key_fields
-from quorate.cli.recovery.key_file import key_file_option, read_keys
-from quorate.cli.recovery.keys.comparison import KeyChange, KeyComparison, buckets_to_read
-from quorate.cli.recovery.keys.plain_values import (
+from quorate.cli.output.plain_values import (
     LARGE_COLLECTION,
     describe_difference,
     describe_value,
     encode_plain,
     plain_values,
 )
+from quorate.cli.recovery.key_file import key_file_option, read_keys
+from quorate.cli.recovery.keys.comparison import KeyChange, KeyComparison, buckets_to_read
 from quorate.cli.recovery.keys.rules import Reason
 from quorate.cli.recovery.saved_keys import SavedKey
 from quorate.cli.recovery.sources import Destination, source_options

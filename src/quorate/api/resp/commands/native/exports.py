@@ -8,7 +8,7 @@ transaction:
     KV.SNAPSHOT bucket PART id key cursor  -> as KV.GETPART, for a key that READ lists without values
     KV.SNAPSHOT bucket CLOSE id
 
-READ and PART accept KV.GET's option LIFETIMES after the cursor.
+READ and PART accept KV.GET's option LIFETIMES after the cursor. It also appends each value's write time.
 
 Other buckets are read without a snapshot. A key without values is a large collection, which must be read separately:
 
@@ -85,7 +85,9 @@ def _encode_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) ->
         return replies.array([])
     value = part.value
     fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
-    return replies.encode([*fields, int(uses_bucket_ttl(value))] if lifetimes else fields, resp3)
+    if lifetimes:
+        fields += [int(uses_bucket_ttl(value)), value.time >> 16]
+    return replies.encode(fields, resp3)
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
@@ -178,9 +180,9 @@ def _encode_rows(after: bytes, rows: list[snapshots.Row], lifetimes: bool) -> by
         for one in values:
             data = replies.bulk(one.value)
             kind = replies.bulk(one.content_type.encode())
-            parts.append(b"*%d\r\n%b%b:%d\r\n" % (3 + lifetimes, data, kind, one.expiry_ms))
+            parts.append(b"*%d\r\n%b%b:%d\r\n" % (5 if lifetimes else 3, data, kind, one.expiry_ms))
             if lifetimes:
-                parts.append(b":%d\r\n" % uses_bucket_ttl(one))
+                parts.append(b":%d\r\n:%d\r\n" % (uses_bucket_ttl(one), one.time >> 16))
     return b"".join(parts)
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.plain_text import printable_json
-from quorate.cli.import_export.dynamodb_items import to_plain_json
+from quorate.data.tables.values import SET_TYPES
 
 LARGE_COLLECTION: Final = {"too_large_to_show": True}
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
@@ -37,6 +37,16 @@ def plain_value(data: bytes, content_type: str, is_item: bool) -> Any:
             document = json.loads(text, parse_float=Decimal, parse_constant=str)
             return to_plain_json({"M": document}) if is_item else document
     return text
+
+
+def to_plain_json(value: dict[str, Any]) -> Any:
+    """Remove the types from a value in DynamoDB JSON."""
+    ((kind, content),) = value.items()
+    if kind == "M":
+        return {name: to_plain_json(one) for name, one in content.items()}
+    if kind == "L" or kind in SET_TYPES:
+        return [to_plain_json(one if kind == "L" else {kind[0]: one}) for one in content]
+    return Decimal(content) if kind == "N" else None if kind == "NULL" else content
 
 
 def encode_plain(document: Any) -> bytes:
