@@ -48,9 +48,10 @@ tls:
 users: []
 
 backup:
-  # Where a CronJob backs up the cluster: s3://BUCKET/PREFIX. Default: no backups.
+  # Where a CronJob backs up the cluster: s3://BUCKET/PREFIX, or gs:// or az://. Default: no backups.
   url: ""
   # The Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, except for AWS, AWS_ENDPOINT_URL.
+  # For gs:// and az://, it has the GOOGLE_ or AZURE_ variables instead.
   secret: ""
   # The Secret whose `backup.key` encrypts the backups. Only the CronJob mounts it. Default: no encryption.
   keySecret: ""

@@ -1,7 +1,7 @@
 {{- with .Values.backup }}
 {{- if .url }}
-{{- if not (and (hasPrefix "s3://" .url) (or .secret $.Values.serviceAccountName $.Values.extraEnv)) }}
-{{- fail "backups need backup.url=s3://BUCKET/PREFIX, and credentials from backup.secret, serviceAccountName or extraEnv" }}
+{{- if not (and (regexMatch "^(s3|gs|az)://" .url) (or .secret $.Values.serviceAccountName $.Values.extraEnv)) }}
+{{- fail "backups need backup.url=s3://BUCKET/PREFIX (or gs:// or az://), and credentials from backup.secret, serviceAccountName or extraEnv" }}
 {{- end -}}
 apiVersion: batch/v1
 kind: CronJob

@@ -36,7 +36,8 @@ def test_every_path_argument_of_every_command_refuses_urls():
 @pytest.mark.parametrize(
     "url",
     [
-        "gs://b/x",
+        "ftp://b/x",
+        "az://key:secret@b/x",
         "s3://key:secret@b/x",
         "s3://bucket/../x",
         "file:///x",

@@ -18,18 +18,21 @@ from quorate.cli.common.options import LocalPath
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.dynamodb_export import FILES_MANIFEST, SUMMARY_MANIFEST, read_manifests
 from quorate.cli.output.jobs import local_job
-from quorate.server.backups.object_store import SCHEME, ObjectStore
+from quorate.server.backups.clouds import SCHEMES
+from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import read_pieces
 from quorate.server.directory.json_files import raise_os_errors_as
 
 
 class PathOrS3(LocalPath):
-    """An argument that is a local path or an s3:// URL."""
+    """An argument that is a local path or the URL of object storage."""
 
-    refusal = "the only supported kind of URL or remote path is s3://BUCKET/PREFIX"
+    refusal = (
+        "the only supported URLs or remote paths are s3://BUCKET/PREFIX, gs://BUCKET/PREFIX and az://CONTAINER/PREFIX"
+    )
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if not (isinstance(value, str) and value.startswith(SCHEME)):
+        if not (isinstance(value, str) and value.startswith(SCHEMES)):
             return super().convert(value, param, ctx)
         try:
             return ObjectStore(value)

@@ -133,6 +133,7 @@ def backup_command() -> None:
 
     DEST can also be s3://BUCKET/PREFIX. The nodes then need AWS credentials or a role, and AWS_REGION, in
     their environment, and AWS_ENDPOINT_URL for another service than AWS. `list` and `verify` need them in their own.
+    gs://BUCKET/PREFIX and az://CONTAINER/PREFIX work alike, with the GOOGLE_ and AZURE_ variables.
 
     With --key-file, each node encrypts its part before it writes it. Only this command needs the file.
 
@@ -509,7 +510,7 @@ def _print_coverage(document: _Coverage) -> None:
 @folder_argument
 @json_option
 def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
-    """List the backups in DEST: a folder on this machine, or s3://BUCKET/PREFIX. This needs no key.
+    """List the backups in DEST: a folder on this machine, or a URL such as s3://BUCKET/PREFIX. This needs no key.
 
     It also shows the seconds that a history covers. With --json, they are in the last backup's field `history`.
     """

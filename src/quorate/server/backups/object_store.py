@@ -1,4 +1,4 @@
-"""Reads and writes objects in S3, or a compatible service, through the optional package `obstore`.
+"""Reads and writes objects in one of the `clouds`, through the optional package `obstore`.
 
 The endpoint and credentials are named by this process's environment. They are never sent to a node, and never
 appear in an error. All calls block, transfer in pieces of bounded size, and retry for a bounded time.
@@ -21,12 +21,11 @@ from typing import TYPE_CHECKING, Final
 from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.limits import MIB
 from quorate.net.address import without_passwords
-from quorate.server.backups.s3_credentials import require_credentials
+from quorate.server.backups.clouds import AZURE, CLOUDS_BY_SCHEME, GOOGLE, S3, cloud_of, require_credentials
 
 if TYPE_CHECKING:
-    from obstore.store import ClientConfig, S3Config, S3Store
+    from obstore.store import AzureStore, ClientConfig, GCSStore, RetryConfig, S3Config, S3Store
 
-SCHEME: Final = "s3://"
 PIECE_BYTES: Final = 8 * MIB
 """The size of one request's body. S3 requires at least 5 MiB for all but the last part of an upload."""
 _UPLOAD_PIECES_MAX: Final = 10_000
@@ -36,18 +35,23 @@ _DELETES_IN_FLIGHT: Final = 16
 _RETRIES_MAX: Final = 8
 """The most retries of one request. With pauses of up to 5 seconds, they outlast a short restart of the S3 server."""
 _URL_PATTERN: Final = re.compile(
-    r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII
+    r"(s3://|gs://|az://)([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII
 )
-_CREDENTIAL_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 _ENDPOINT_PATTERN: Final = r"https?://(?:[\w.-]+|\[[\da-fA-F:.]+\])(?::(\d{1,5}))?(?:/[\w./-]*)?"
 _VARIABLE_PATTERNS: Final = (
-    (_CREDENTIAL_VARIABLES, r"[^\x00-\x1f\x7f]*", "one line of text"),
+    (S3.secret_variables + AZURE.secret_variables, r"[^\x00-\x1f\x7f]*", "one line of text"),
     (("AWS_REGION", "AWS_DEFAULT_REGION"), r"[\w.-]+", "a name such as us-east-1"),
-    (("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"), _ENDPOINT_PATTERN, "http[s]://HOST[:PORT]"),
+    (("AZURE_STORAGE_ACCOUNT_NAME",), r"[a-z0-9]+", "lower-case letters and digits"),
+    (
+        ("AWS_ENDPOINT", *S3.endpoint_variables, *GOOGLE.endpoint_variables, *AZURE.endpoint_variables),
+        _ENDPOINT_PATTERN,
+        "http[s]://HOST[:PORT]",
+    ),
 )
-"""The environment variables that crash the S3 library if they are malformed, with their valid patterns."""
+"""The environment variables that crash the library if they are malformed, with their valid patterns."""
 _ADVICE_BY_ERROR_CODE: Final = {
     "NoSuchBucket": "Create the bucket first",
+    "ContainerNotFound": "Create the container first",
     "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID",
     "SignatureDoesNotMatch": "Check AWS_SECRET_ACCESS_KEY",
     "AccessDenied": "The key needs the rights to list, get, put and delete objects",
@@ -65,7 +69,7 @@ class _ChecksumsUnsupported(CallerError):
 
 
 class ObjectStore:
-    """The objects under `url`, which is s3://BUCKET or s3://BUCKET/PREFIX. Raises `CallerError` for any other URL.
+    """The objects under `url`, such as s3://BUCKET or az://CONTAINER/PREFIX. Raises `CallerError` for a bad URL.
 
     Names are relative to the URL, and the empty name is the URL itself. Methods raise `CallerError` if the service
     refuses a request, `Unavailable` if it fails, and `FileNotFoundError` for a missing object.
@@ -75,15 +79,16 @@ class ObjectStore:
         match = _URL_PATTERN.fullmatch(url)
         if match is None or not url.isprintable():
             raise CallerError(  # The URL is not shown, because it may contain credentials.
-                "an S3 URL is s3://BUCKET/PREFIX. Put the credentials into AWS_ACCESS_KEY_ID and "
-                "AWS_SECRET_ACCESS_KEY, and the address of another service than AWS into AWS_ENDPOINT_URL"
+                "a URL is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Put the credentials and the "
+                "service's address into variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
             )
-        self._bucket, self.prefix = match[1], match[2].strip("/")
+        self._scheme, self._bucket, self.prefix = match[1], match[2], match[3].strip("/")
+        self._cloud = cloud_of(url)
         self._sends_checksums = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() != "when_required"
         """Buckets with Object Lock require checksums, and some services other than AWS refuse them."""
 
     def __str__(self) -> str:
-        return f"{SCHEME}{self._bucket}/{self.prefix}".rstrip("/")
+        return f"{self._scheme}{self._bucket}/{self.prefix}".rstrip("/")
 
     def sizes(self, folder: str) -> Iterator[tuple[str, int]]:
         """Yield the name and size of every object below `folder`, with names relative to that folder."""
@@ -104,6 +109,8 @@ class ObjectStore:
 
     def is_versioned(self, name: str) -> bool:
         """True if deleting this object only hides it, as in every bucket with Object Lock."""
+        if self._cloud is GOOGLE:  # It reports a version for every object.
+            return False
         with self._translate_errors(name):
             return self._store.head(self._object_key(name))["version"] not in (None, "", "null")
 
@@ -195,18 +202,23 @@ class ObjectStore:
         return f"{self.prefix}/{name}".strip("/")
 
     @cached_property
-    def _store(self) -> S3Store:
-        """The S3 client, which is created on first use."""
-        require_credentials(os.environ)
+    def _store(self) -> S3Store | GCSStore | AzureStore:
+        """The service's client, which is created on first use."""
+        cloud = self._cloud
+        require_credentials(cloud, os.environ)
         for names, pattern, form in _VARIABLE_PATTERNS:
-            for name in filter(os.environ.__contains__, names):
+            for name in [name for name in names if name in os.environ and name.startswith(cloud.prefix)]:
                 match = re.fullmatch(pattern, os.environ[name], re.ASCII)
                 if match is None or any(int(port) > 65_535 for port in match.groups("0")):
                     raise CallerError(f"{name} must be {form}, with no newline at its end. Correct it, or unset it")
-        from obstore.store import S3Store  # noqa: PLC0415 - an optional dependency
+        from obstore.store import AzureStore, GCSStore, S3Store  # noqa: PLC0415 - an optional dependency
 
-        endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL") or ""
+        endpoint = next(filter(None, map(os.environ.get, cloud.endpoint_variables)), "")
         options: ClientConfig = {"allow_http": endpoint.startswith("http://"), "timeout": timedelta(seconds=60)}
+        retries: RetryConfig = {"max_retries": _RETRIES_MAX, "backoff": {"max_backoff": timedelta(seconds=5)}}
+        if cloud is not S3:
+            kind = GCSStore if cloud is GOOGLE else AzureStore
+            return kind(self._bucket, client_options=options, retry_config=retries)
         if authorities := os.environ.get("AWS_CA_BUNDLE"):
             try:
                 options["root_certificate"] = Path(authorities).read_bytes()
@@ -218,7 +230,7 @@ class ObjectStore:
             config=checksums,
             disable_bulk_delete=True,
             client_options=options,
-            retry_config={"max_retries": _RETRIES_MAX, "backoff": {"max_backoff": timedelta(seconds=5)}},
+            retry_config=retries,
         )
 
     @contextlib.contextmanager
@@ -235,20 +247,18 @@ class ObjectStore:
         except BaseException as error:
             if type(error).__name__ != "PanicException":  # A panic in Rust, whose class cannot be imported.
                 raise
-            raise CallerError(f"the S3 library cannot make a request for {self}. Check the AWS_ variables") from None
+            raise CallerError(f"cannot make a request for {self}. Check the {self._cloud.prefix}_ variables") from None
 
 
 def _translate_error(url: str, error: Exception) -> QuorateError | FileNotFoundError:
-    text = str(error)
+    text, cloud = str(error), cloud_of(url)
     code = "".join(re.findall(r"<Code>(\w{1,64})</Code>", text)[:1])
     if isinstance(error, FileNotFoundError) and code not in _ADVICE_BY_ERROR_CODE:
         return FileNotFoundError(f"there is no object {url}")
     is_forbidden = "403 Forbidden" in text
     if not code and not is_forbidden:
         reason = _without_secrets(text.partition("\n")[0].partition("<")[0])
-        return Unavailable(
-            f"a request for {url} failed: {reason}. Check AWS_ENDPOINT_URL and AWS_REGION, and try again"
-        )
+        return Unavailable(f"a request for {url} failed: {reason}. {cloud.connection_advice}, and try again")
     answer = (code or "403 Forbidden") + _explanation(text)
     refusal = f"{url} was refused with {answer}"
     if "checksum" in answer.lower() and _NO_CHECKSUMS_PATTERN.search(answer):
@@ -256,9 +266,8 @@ def _translate_error(url: str, error: Exception) -> QuorateError | FileNotFoundE
     if "DELETE" in text and _RETENTION_PATTERN.search(answer):
         return CallerError(f"{refusal}. The bucket retains this object. --keep removes it once its retention has ended")
     if code in _ADVICE_BY_ERROR_CODE or is_forbidden:
-        return CallerError(
-            f"{refusal}. {_ADVICE_BY_ERROR_CODE.get(code, 'Check the AWS credentials and their rights')}"
-        )
+        advice = _ADVICE_BY_ERROR_CODE.get(code, f"Check the {cloud.prefix} credentials and their rights")
+        return CallerError(f"{refusal}. {advice}")
     return Unavailable(f"a request for {url} failed with {answer}")
 
 
@@ -272,6 +281,7 @@ def _explanation(text: str) -> str:
 
 
 def _without_secrets(text: str) -> str:
-    for secret in filter(None, map(os.environ.get, _CREDENTIAL_VARIABLES)):
+    names = [name for cloud in CLOUDS_BY_SCHEME.values() for name in cloud.secret_variables]
+    for secret in filter(None, map(os.environ.get, names)):
         text = text.replace(secret, "…")
-    return without_passwords(text)
+    return without_passwords(re.sub(r"\bsig=[^&\s]+", "sig=…", text))

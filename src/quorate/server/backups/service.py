@@ -19,7 +19,7 @@ from quorate import __version__
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MIN
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_17
 from quorate.base.read_only import Cause
 from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT, ID_FORMAT
 from quorate.interface.backups.history import Base, Position
@@ -47,11 +47,12 @@ from quorate.interface.calls.call import R, Reply
 from quorate.interface.reports.activity import LastBackup
 from quorate.metadata.placement.regions import region_of
 from quorate.node.node import Node
+from quorate.server.backups.clouds import SCHEMES
 from quorate.server.backups.encryption import BackupKey, KeyRecipient
 from quorate.server.backups.history.archive import open_history, prune_history
 from quorate.server.backups.history.shipping import Shipping
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
-from quorate.server.backups.object_store import SCHEME, ObjectStore
+from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Archive, BackupFolder, Part, StoredFile, is_backup_id
 from quorate.server.backups.retention import Grade, Retention
 from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_grade
@@ -168,8 +169,12 @@ class BackupService:
         if self._is_pruning:
             reply(Failure("caller", "this node is still removing old backups"))
             return
-        if not ((Path(folder).is_absolute() or folder.startswith(SCHEME)) and is_backup_id(backup_id)):
-            reply(Failure("caller", "a backup needs an absolute path or an S3 URL, and an id such as 20261223T161500Z"))
+        if not ((Path(folder).is_absolute() or folder.startswith(SCHEMES)) and is_backup_id(backup_id)):
+            reply(
+                Failure(
+                    "caller", "a backup needs an absolute path or a bucket's URL, and an id such as 20261223T161500Z"
+                )
+            )
             return
         if self._node.storage.stamps.missed:
             # Refuse, because a node restored from a snapshot may hold keys that were deleted since, and its backup
@@ -182,7 +187,7 @@ class BackupService:
             )
             return
         try:
-            store = ObjectStore(folder) if folder.startswith(SCHEME) else None
+            store = ObjectStore(folder) if folder.startswith(SCHEMES) else None
             key = None if call.wrapped_key is None else self._key_recipient.unwrap(call.wrapped_key, backup_id)
         except CallerError as error:
             reply(Failure("caller", str(error)))
@@ -222,9 +227,11 @@ class BackupService:
         """Turn the history on, unless a backup to its folder would be refused."""
         folder = call.folder
         try:
-            if not (Path(folder).is_absolute() or folder.startswith(SCHEME)) or not folder.isprintable():
-                raise CallerError("a history needs an absolute path in UTF-8, or an S3 URL")
-            store = ObjectStore(folder) if folder.startswith(SCHEME) else None
+            if not (Path(folder).is_absolute() or folder.startswith(SCHEMES)) or not folder.isprintable():
+                raise CallerError("a history needs an absolute path in UTF-8, or a bucket's URL")
+            if folder.startswith(("gs://", "az://")) and self._node.view.level < LEVEL_0_17:
+                raise CallerError(f"a history there needs feature level {LEVEL_0_17}. Run `quorate level raise`")
+            store = ObjectStore(folder) if folder.startswith(SCHEMES) else None
             key = (
                 None if call.wrapped_key is None else self._key_recipient.unwrap(call.wrapped_key, HISTORY_KEY_CONTEXT)
             )
@@ -326,7 +333,7 @@ class BackupService:
 
         def remove() -> PrunedBackups:
             try:
-                if not folder.startswith(SCHEME):
+                if not folder.startswith(SCHEMES):
                     removed = prune(Path(folder), identity.name, keep, call.good_id, grade)
                     self._prune_history(folder, BackupFolder(Path(folder)), members)
                     return PrunedBackups(removed)
@@ -366,7 +373,7 @@ class BackupService:
         def store() -> RecordedBackup:
             write_document(self._last_backup_path, _GoodBackup(self._identity.cluster_id, began_s))
             self._node.admin.inspection.last_backup_s = began_s
-            if written is not None and written.backup_id == backup_id and not written.folder.startswith(SCHEME):
+            if written is not None and written.backup_id == backup_id and not written.folder.startswith(SCHEMES):
                 record_grade(Path(written.folder), backup_id, self._identity.name, Grade.GOOD)
             return RecordedBackup(began_s)
 

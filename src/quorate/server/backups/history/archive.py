@@ -26,8 +26,9 @@ from quorate.base.errors import CallerError, NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_16
 from quorate.base.limits import BACKUP_FREE_FRACTION_MIN
 from quorate.interface.backups.history import Base, Description, Segment
+from quorate.server.backups.clouds import SCHEMES
 from quorate.server.backups.in_s3 import S3Archive, file_object_name
-from quorate.server.backups.object_store import SCHEME, ObjectStore
+from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import (
     CLUSTER_MARKER_NAME,
     STORE_FOLDER_NAME,
@@ -91,7 +92,7 @@ class HistoryFiles(Protocol):
 def open_history(place: str | Path | ObjectStore) -> HistoryFiles:
     if isinstance(place, ObjectStore):
         return _InS3(place)
-    return _InS3(ObjectStore(place)) if isinstance(place, str) and place.startswith(SCHEME) else _InFolder(Path(place))
+    return _InS3(ObjectStore(place)) if isinstance(place, str) and place.startswith(SCHEMES) else _InFolder(Path(place))
 
 
 class _InFolder:
