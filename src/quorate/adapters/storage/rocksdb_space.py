@@ -18,6 +18,7 @@ from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
 from quorate.adapters.storage.failures import write_error
 from quorate.adapters.storage.garbage_sampler import GarbageSampler
+from quorate.adapters.storage.history.log_reader import archived_logs
 from quorate.adapters.storage.rocksdb_options import MERGE_BYTES_MAX, TABLE_FILE_BYTES, bulk_read_options
 from quorate.adapters.storage.rocksdb_scan import RocksDbScan
 from quorate.adapters.storage.rocksdb_tables import last_level, tables_of, uncompressed_bytes
@@ -142,6 +143,12 @@ class RocksDbSpace:
             for space, family in enumerate(self._families()):
                 if (records_too or space != Space.DATA) and _memory_bytes(family) < shutil.disk_usage(self._path).free:
                     flush_busy(family, FLUSH_TIMEOUT_S)
+
+    def file_names(self) -> set[str]:
+        """Return the names of the tables and logs that hold data, including those that RocksDB no longer needs."""
+        with self._as_storage_errors():
+            files = [*self._path.glob("*.sst"), *self._path.glob("*.log"), *archived_logs(self._path)]
+            return {file.name for file in files if size_or_zero(file)}
 
     def slices(self, space: Space) -> list[Slice]:
         """Return key ranges that together cover `space`. Call `flush` first."""

@@ -20,7 +20,7 @@ from quorate.cli.common.options import bucket_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, MemberRoute, node_options
 from quorate.cli.connections.member_routes import routed_members
-from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
+from quorate.cli.exit_codes import ERROR, INCOMPLETE, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_message, show_table, size_text
 from quorate.interface.calls.maintenance import (
     Compaction,
@@ -52,21 +52,8 @@ def repair_command(bucket: str | None, cluster: Cluster, as_json: bool) -> int:
     Safe to run repeatedly, under load. Exits with 5 if a node was unreachable or did not finish.
     """
     start = StartRepair(b"" if bucket is None else bucket_bytes(bucket))
-    members = routed_members(cluster)
     began = time.monotonic()
-    passes: dict[str, RepairDocument] = {}
-    with progress_bar(len(members)) as show_bar:
-        for finished, member in enumerate(members):
-            name = member.name
-            try:
-                for found in cluster.at(member).job(start, ShowRepair()):
-                    passes[name], moved = found, found.received + found.sent
-                    text = f"{name} is {found.state}, {moved} records repaired, {found.damaged} damaged"
-                    show_bar(finished + repair_progress(found), text)
-            except Forbidden:
-                raise
-            except QuorateError as error:
-                passes[name] = RepairDocument("unreachable", reason=str(error))
+    passes = _repair(cluster, routed_members(cluster), start)
     document = _RepairResult(
         all(found.complete for found in passes.values()),
         sum(found.received + found.sent for found in passes.values()),
@@ -81,6 +68,23 @@ def repair_command(bucket: str | None, cluster: Cluster, as_json: bool) -> int:
                 warn_if_unknown(link, start.bucket)
         return OK
     return ERROR if any(found.state == "failed" for found in passes.values()) else UNAVAILABLE
+
+
+def _repair(cluster: Cluster, members: list[Member], start: StartRepair) -> dict[str, RepairDocument]:
+    passes: dict[str, RepairDocument] = {}
+    with progress_bar(len(members)) as show_bar:
+        for finished, member in enumerate(members):
+            name = member.name
+            try:
+                for found in cluster.at(member).job(start, ShowRepair()):
+                    passes[name], moved = found, found.received + found.sent
+                    text = f"{name} is {found.state}, {moved} records repaired, {found.damaged} damaged"
+                    show_bar(finished + repair_progress(found), text)
+            except Forbidden:
+                raise
+            except QuorateError as error:
+                passes[name] = RepairDocument("unreachable", reason=str(error))
+    return passes
 
 
 def _print_passes(document: _RepairResult) -> None:
@@ -127,10 +131,16 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
     """Rewrite the files of the named nodes, or of all nodes, without deleted and replaced values.
 
     Nodes do this automatically when it is worth the cost. Tombstones stay until `grace` has passed. Safe to run
-    repeatedly, under load. Exits with 5 if a node was unreachable.
+    repeatedly, under load. Without NAME, it first runs a repair, so that every replica has all deletes. Exits with 5 if
+    a node was unreachable, and with 9 if a value that was deleted before the command may be left.
     """
     members = {member.name: member for member in routed_members(cluster)}
     chosen = list(dict.fromkeys(one for name in names or members for one in _member_names(members, name)))
+    needs_repair = not names and len(members) > 1
+    passes = _repair(cluster, list(members.values()), StartRepair(b"")) if needs_repair else {}
+    is_repaired = all(found.complete for found in passes.values())
+    if not is_repaired:
+        show_message("The repair is incomplete, so a replica may lack deletes. `quorate repair` shows why.", err=True)
     nodes: dict[str, Compaction] = {}
     with progress_bar(len(chosen)) as show_bar:
         for finished, name in enumerate(chosen):
@@ -140,9 +150,11 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
                 show_bar(finished + share, f"{name}: {found.state}, {size_text(found.bytes)}")
     states = {found.state for found in nodes.values()}
     freed_bytes = sum(max(0, (found.bytes_before or 0) - (found.bytes or 0)) for found in nodes.values())
-    document = {"complete": states == {"done"}, "freed_bytes": freed_bytes, "nodes": nodes}
+    document = {"complete": is_repaired and states == {"done"}, "freed_bytes": freed_bytes, "nodes": nodes}
     show_document(document, as_json, lambda _: _print_compactions(nodes, freed_bytes))
-    return OK if states == {"done"} else ERROR if "failed" in states else UNAVAILABLE
+    if not states <= {"done", "incomplete"}:
+        return ERROR if "failed" in states else UNAVAILABLE
+    return OK if document["complete"] else INCOMPLETE
 
 
 def _member_names(members: dict[str, Member], name: str) -> list[str]:
@@ -171,5 +183,6 @@ def _print_compactions(nodes: dict[str, Compaction], freed_bytes: int) -> None:
     show_table(("node", "state", "before", "after"), rows)
     for name, found in nodes.items():
         if found.reason:
-            show_message(f"{name}: {found.reason}")
+            left = "deleted values may be left: " if found.state == "incomplete" else ""
+            show_message(f"{name}: {left}{found.reason}")
     click.echo(f"Freed {size_text(freed_bytes)}.")

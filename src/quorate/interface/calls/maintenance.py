@@ -75,7 +75,7 @@ class Compaction(Admin, frozen=True, omit_defaults=True):
     """The progress of the last compaction that was requested. A figure is left out until it is known."""
 
     state: str
-    """idle, compacting, done or failed."""
+    """idle, compacting, done, failed, or incomplete if deleted values may be left."""
     reason: str = ""
     done: int | None = None
     total: int | None = None

@@ -52,6 +52,7 @@ _SCAN_PAUSE_FACTOR: Final = 6
 it runs continuously while records change.
 """
 _PAGES_MARKED_AT_ONCE: Final = 16
+_ATTEMPTS_MAX: Final = 6
 _LOG_WAITS_MAX: Final = 100
 _LOG_WAIT_MS: Final = 250
 _LOG_WORK_MAX: Final = 32
@@ -87,6 +88,8 @@ class PageCollector(Component):
         )
         self._log_task = add("page-logs", self._flush_page_logs, progress=lambda: f"keys: {len(store.logs.by_key):,}")
         self._log_work = 0
+        self._awaited: dict[bytes, bool] = {}
+        """The keys that `collect_all` waits for, and whether a collection of each has begun since."""
         self._page_store.on_written.append(self._start_tasks)
 
     def load(self) -> None:
@@ -102,6 +105,50 @@ class PageCollector(Component):
             self._garbage_task.wake(_PAUSE_MS)
             self._walk_task.wake(PAGES_KEPT_MS)
             self._log_task.wake(_PAUSE_MS)
+
+    async def collect_all(self) -> bool:
+        """Remove all pages and log entries that are unused now. Returns False if some may be left."""
+        logs, began_ms = self._page_store.logs, self._ports.clock.monotonic_ms()
+        number, position, is_complete = logs.number, PAGE_KEY_PREFIX, True
+        for _ in range(_LOG_WAITS_MAX):
+            if not any(logs.has_older(key, number) for key in logs.by_key):
+                break
+            await pause(self._ports, _LOG_WAIT_MS)
+        else:
+            return False
+        try:
+            while self._may_collect() and (key := self._owner_from(position)) is not None:
+                self._awaited[key], position = False, prefix_end(page_key(key))
+                is_complete &= await self._outlast_holds(key, began_ms)
+                await pause(self._ports, _PAUSE_MS)
+                if len(self._awaited) >= _KEYS_AT_ONCE_MAX:
+                    is_complete &= await self._collect_awaited()
+            return await self._collect_awaited() and is_complete and self._may_collect()
+        except StorageError:
+            return False
+        finally:
+            self._awaited.clear()
+
+    async def _outlast_holds(self, key: bytes, since_ms: float) -> bool:
+        """Wait until no earlier work protects an old tree of `key`, which takes at most `PAGES_STAGED_MS`. Returns
+        False without waiting if the disk is full."""
+        while held := self._page_store.holds.held_since(key, since_ms):
+            await self._warm_roots(key)
+            stored = self._storage.records.read(key, remember=False)
+            if stored is not None and set(held) <= set(roots_in(stored[2])):
+                break
+            if self._read_only_mode.lacks_space:
+                return False
+            await pause(self._ports, _LOG_WAIT_MS)
+        return True
+
+    async def _collect_awaited(self) -> bool:
+        """Collect the `_awaited` keys. Another task may be collecting a key, so that can take several attempts."""
+        for _ in range(_ATTEMPTS_MAX):
+            if self._awaited:
+                await self._collect_garbage(list(self._awaited), admitted=True)
+        left, self._awaited = self._awaited, {}
+        return not left
 
     def _may_collect(self) -> bool:
         return not self._read_only_mode.broken
@@ -207,6 +254,8 @@ class PageCollector(Component):
                     self._page_store.begin_guard(key, self._held_roots(key))
                     self._page_store.written.pop(key, None)
                     own[key] = self._page_store.logs.number
+                    if key in self._awaited:
+                        self._awaited[key] = True
             except StorageError as error:
                 log.debug("skipping garbage collection of the pages of %r for now: %s", key, error)
             if not place % SCAN_CHUNK_RECORDS:
@@ -220,20 +269,22 @@ class PageCollector(Component):
                 waits += 1
                 await pause(self._ports, _LOG_WAIT_MS)
             try:
-                if not self._page_store.logs.has_older(key, number):
-                    await self._collect_key(key, guards[key], admitted)
+                is_ready = not self._page_store.logs.has_older(key, number)
+                if is_ready and await self._collect_key(key, guards[key], admitted) and self._awaited.get(key):
+                    del self._awaited[key]
             except (StorageError, msgspec.DecodeError) as error:
                 log.debug("skipping garbage collection of the pages of %r for now: %s", key, error)
             del guards[key]
 
-    async def _collect_key(self, key: bytes, guard: GarbageGuard, admitted: bool) -> None:
+    async def _collect_key(self, key: bytes, guard: GarbageGuard, admitted: bool) -> bool:
+        """Remove the unused pages of `key`. Returns False if it had to stop early."""
         marked: dict[bytes, bool] = {}
         """Maps the id of each page in use to whether the sweep has found that page in the store."""
         start: bytes | None = page_key(key)
         while start is not None:
             await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))
             if not await self._mark_used_pages(key, guard, marked):
-                return
+                return False
             time = ScanSlice(self._ports.engine)
             start = self._remove_unmarked_pages(key, guard, marked, start)
             if rest_ms := time.rest_ms():
@@ -241,6 +292,7 @@ class PageCollector(Component):
         lost = [page for page, found in marked.items() if not found and page not in guard.added]
         if lost:
             await self._restore_missing_pages(key, lost)
+        return True
 
     async def _mark_used_pages(self, key: bytes, guard: GarbageGuard, marked: dict[bytes, bool]) -> bool:
         """Mark the pages of all trees in use, whose roots are in `guard`. Returns False if a page is missing, in which

@@ -16,6 +16,7 @@ from quorate.node.upkeep.buckets.dropped_buckets import DroppedBuckets
 from quorate.node.upkeep.buckets.eviction import Eviction
 from quorate.node.upkeep.buckets.vacant_buckets import VacantBuckets
 from quorate.node.upkeep.durability.service import DurabilityService
+from quorate.node.upkeep.erasure import Erasure
 from quorate.node.upkeep.page_collector import PageCollector
 from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
@@ -63,6 +64,7 @@ class Upkeep:
 
         self.page_transfer = PageTransfer(node)
         self.page_collector = PageCollector(node, self.page_transfer)
+        self.erasure = Erasure(node, self.page_collector)
 
         self.eviction = Eviction(node)
         self.dropped_buckets = DroppedBuckets(node, consensus.recovery, lone_writes)

@@ -75,6 +75,13 @@ class HeldTrees:
         held = [root for roots, _ in self.holders_of(key).values() for root in roots]
         return [*self._staged_trees[key][0], *held] if key in self._staged_trees else held
 
+    def held_since(self, key: bytes, since_ms: float) -> list[bytes]:
+        """The roots of the key's protected trees whose protection began by the monotonic time `since_ms`."""
+        now_ms, holds = self._clock.monotonic_ms(), list(self.holders_of(key).values())
+        if key in self._staged_trees:
+            holds.append((list(self._staged_trees[key][0]), self._staged_trees[key][1]))
+        return [root for roots, ends_ms in holds if now_ms <= ends_ms <= since_ms + PAGES_STAGED_MS for root in roots]
+
     def selections(self, key: bytes) -> Selections:
         """A copy of the key's cached selections (`values.pages.selections`). Empty if their pages may have been
         collected."""

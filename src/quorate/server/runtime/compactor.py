@@ -22,10 +22,9 @@ from quorate.base.limits import (
     LOG_BYTES_IDLE_MAX,
     MIB,
 )
-from quorate.base.ports import Scheduler, Space
+from quorate.base.ports import Space
 from quorate.base.read_only import Cause, ReadOnlyMode
-from quorate.interface.calls.call import Handler, Reply
-from quorate.interface.calls.maintenance import Compaction, ShowCompaction, StartCompaction
+from quorate.interface.calls.maintenance import Compaction
 from quorate.interface.reports.compaction import CompactionPolicy, StoreUsage
 from quorate.node.node import Node
 
@@ -41,8 +40,6 @@ FAILURE_REST_FACTOR: Final = 20
 """After an attempt that failed in time t, the next one waits for this factor times t."""
 WARNING_INTERVAL_S: Final = 300.0
 
-STATUS_DELAY_MS: Final = 200.0
-"""A running compaction delays the reply with its status by this long, so that clients can poll in a loop."""
 log = logging.getLogger("quorate.storage")
 CHECK_INTERVAL_MS: Final = 100
 SLOW_TRANSFERS_BACKLOG: Final = 0.4
@@ -71,6 +68,8 @@ class Compactor:
         self._next_warning_s = 0.0
         self._compacted_s = time.monotonic()
         self._progress_report: Compaction = Compaction("idle")
+        self._old_files: set[str] = set()
+        """The files from before the last requested compaction that still exist."""
         self.usage = StoreUsage()
         """The store's disk usage at the last check."""
         self.compactions = 0
@@ -101,6 +100,13 @@ class Compactor:
         figures = self._progress_report
         return figures if figures.is_running else _initial_progress(self.usage)
 
+    def initial_progress(self) -> Compaction:
+        return _initial_progress(self.usage)
+
+    @property
+    def has_old_files(self) -> bool:
+        return bool(self._old_files)
+
     def _run(self) -> None:
         while not self._stopping:
             self.check()
@@ -115,13 +121,17 @@ class Compactor:
         try:
             if not self._read_only_mode.broken:
                 self._store_space.pause_merges_if_full()
+            if self._old_files:
+                self._old_files = self._old_files & self._store_space.file_names()
             if requested != self._requests_served:
+                self._old_files = self._store_space.file_names()
                 self._compact(self._set_progress_report, list(Space))
             elif not self._read_only_mode.broken:
                 self._compact_if_due()
         except StorageError as error:
             if requested != self._requests_served:
                 self._set_progress_report(Compaction("failed", str(error)))
+                self._old_files = set()
             now_s = time.monotonic()
             self._paused_until_s = now_s + min(FAILURE_REST_FACTOR * (now_s - began_s), WARNING_INTERVAL_S)
             if now_s >= self._next_warning_s and not self._stopping:
@@ -212,20 +222,3 @@ def follow_backlog(node: Node, backlog: Callable[[], float]) -> float:
     """
     limit_writes(node, backlog())
     return CHECK_INTERVAL_MS
-
-
-def compaction_handlers(compactor: Compactor | None, scheduler: Scheduler) -> list[Handler]:
-    """Serve `quorate compact`. A store in memory has no `compactor`, and nothing to compact."""
-
-    def serve(call: StartCompaction | ShowCompaction, reply: Reply[Compaction]) -> None:
-        if compactor is None:
-            reply(Compaction("done", bytes_before=0, bytes=0))
-        elif isinstance(call, StartCompaction):
-            compactor.request()
-            reply(compactor.progress())
-        elif compactor.progress().is_running:
-            scheduler.call_later(STATUS_DELAY_MS, lambda: reply(compactor.progress()))
-        else:
-            reply(compactor.progress())
-
-    return [StartCompaction.handled_by(serve), ShowCompaction.handled_by(serve)]

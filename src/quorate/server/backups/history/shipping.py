@@ -190,7 +190,8 @@ class Shipping:
         if writable_bytes is not None:  # Leave clients at least half of the remaining room.
             bytes_max = min(bytes_max, (sum(segments.values()) + sum(logs.values()) + writable_bytes) // 2)
         # RocksDB finishes many logs together. Unless most have been read by then, they could exceed the bound.
-        is_due = unread_bytes > min(SEGMENT_BYTES_MAX, bytes_max // 4)
+        # A finished log is read soon too, because `quorate compact` waits for its removal.
+        is_due = bool(logs) or unread_bytes > min(SEGMENT_BYTES_MAX, bytes_max // 4)
         return trim(segments, logs, bytes_max), sum(segments.values()) + sum(logs.values()), is_due
 
     def _on_trimmed(self, removed: int, held_bytes: int, is_cut_due: bool) -> None:
