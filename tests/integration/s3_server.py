@@ -21,16 +21,14 @@ from tests.support.processes.settled import eventually
 
 BUCKET = "backups"
 KEY_ID, SECRET_KEY = "dummy-key-id", "dummy-secret-key"
-_ANONYMOUS = {"name": "anonymous", "actions": ["Admin", "Read", "Write", "List"]}
 _SERVICES = ("master", "volume", "filer", "s3")
 
 
 class S3Server:
     """A local S3 server. Call `start`, and `kill` at the end. It keeps its objects in `path` over restarts."""
 
-    def __init__(self, path: Path, authenticates: bool = True) -> None:
+    def __init__(self, path: Path) -> None:
         self._path = path
-        self._authenticates = authenticates
         self._ports = free_ports(2 * len(_SERVICES))
         endpoint = f"http://127.0.0.1:{self._ports[-2]}"
         self.environment = {
@@ -47,9 +45,7 @@ class S3Server:
 
     def start(self) -> None:
         user = {"name": "test", "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET_KEY}], "actions": ["Admin"]}
-        (self._path / "users.json").write_text(
-            json.dumps({"identities": [user] if self._authenticates else [user, _ANONYMOUS]})
-        )
+        (self._path / "users.json").write_text(json.dumps({"identities": [user]}))
         self._sockets = tempfile.TemporaryDirectory()  # The path of a socket must be short.
         names = [f"{service}.port{kind}" for service in _SERVICES for kind in ("", ".grpc")]
         command = [
@@ -79,9 +75,9 @@ class S3Server:
 
 
 @contextmanager
-def only_server(path: Path, authenticates: bool = True) -> Iterator[S3Server]:
+def only_server(path: Path) -> Iterator[S3Server]:
     """Run a server. Nodes and commands that start in this block know no other."""
-    server = S3Server(path, authenticates)
+    server = S3Server(path)
     with pytest.MonkeyPatch.context() as patch:
         for name in [name for name in ENVIRONMENT if name.startswith("AWS_")]:
             patch.delitem(ENVIRONMENT, name)

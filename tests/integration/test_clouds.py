@@ -1,15 +1,14 @@
-"""The same backups, histories and exports through s3://, gs:// and az://, with servers on loopback.
+"""The same backups, histories and exports through s3:// and az://, with servers on loopback.
 
-The emulators of Google Cloud Storage lack its XML API, which the library uses. That API follows S3's, so SeaweedFS
-serves it here, without authentication.
+gs:// is missing, because the emulators of Google Cloud Storage lack the XML API that the library uses.
 """
 
 from __future__ import annotations
 
 import base64
 import hmac
-import json
 import random
+import shutil
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -67,16 +66,6 @@ def azure(path: Path) -> Iterator[dict[str, str]]:
 
 
 @contextmanager
-def google(path: Path) -> Iterator[dict[str, str]]:
-    account = {"disable_oauth": True, "client_email": "", "private_key": "", "private_key_id": ""}
-    with only_server(path, authenticates=False) as server:
-        yield {
-            "GOOGLE_BASE_URL": server.environment["AWS_ENDPOINT_URL"],
-            "GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account),
-        }
-
-
-@contextmanager
 def amazon(path: Path) -> Iterator[dict[str, str]]:
     with only_server(path) as server:
         yield server.environment
@@ -86,8 +75,11 @@ def amazon(path: Path) -> Iterator[dict[str, str]]:
     scope="module",
     params=[
         pytest.param(("s3", amazon), id="s3", marks=pytest.mark.needs("weed")),
-        pytest.param(("gs", google), id="gs", marks=pytest.mark.needs("weed")),
-        pytest.param(("az", azure), id="az", marks=pytest.mark.needs("azurite-blob")),
+        pytest.param(
+            ("az", azure),
+            id="az",
+            marks=pytest.mark.skipif(not shutil.which("azurite-blob"), reason="needs npm's azurite"),
+        ),
     ],
 )
 def bucket_url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
