@@ -24,7 +24,6 @@ from quorate.dynamo.versions.actor import includes_own_writes
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.draft import Draft
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
-from quorate.dynamo.versions.kinds import with_blind_flag
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     Actor,
@@ -48,8 +47,7 @@ from quorate.values.crdt.sums import (
 from quorate.values.elements.elements import has_data_elements
 from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_to_keep
-from quorate.values.expiry.strings import resolve_expiry
-from quorate.values.plain.drafts import keep_unseen, prepare
+from quorate.values.plain.drafts import draft_of_value, keep_unseen, prepare
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, is_only_sibling, sibling_of_earlier_attempt
 from quorate.values.plain.unread import context_after_put, limit_unread_to_fit
 from quorate.values.requests import PutRequest
@@ -73,6 +71,7 @@ from quorate.values.versions.contexts import (
 from quorate.values.versions.ended_entries import hash_of_dot, hash_of_operation, retry_time_entry, shared_time_entry
 from quorate.values.versions.losers import is_loser, without_losers
 from quorate.values.versions.shared_times import (
+    KEPT_TICKS,
     has_shared_time,
     latest_shared_time,
     shared_time_in,
@@ -145,7 +144,8 @@ def yielding_outcome(
             return None  # A rival delete may have counted the key, so this one must not succeed.
         shared_time = own.time if has_shared_time(own) else 0
         latest = max(latest, shared_time_in(first.told.ended, first.told.time))
-    if record is None or not 0 < shared_time < latest:
+    # A time that is too far ahead comes from a wrong clock, and not from a race.
+    if record is None or not 0 < shared_time < latest <= shared_time + KEPT_TICKS:
         return None
     result = PutResult(Context({}, time_of(record), key_hash(key)), len(record.siblings))
     return PreparedPut(result, encode_record(record), found.marker, NO_PREVIOUS, False)
@@ -295,10 +295,7 @@ class NodeVersions:
             draft = Draft(b"", request.content_type, TOMBSTONE, self._clock.wall_ms() if is_backdated else 0)
         else:
             now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
-            kind, expiry_ms = resolve_expiry(request, ttl_ms, now_ms)
-            if request.context is None:
-                kind = with_blind_flag(kind)
-            draft = Draft(request.value, request.content_type, kind, expiry_ms)
+            draft = draft_of_value(request, ttl_ms, now_ms)
         draft.operation = request.operation
         return draft
 
@@ -382,6 +379,8 @@ class NodeVersions:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + reported))
                 after = max(event.time, told.time, time_of(here))
                 event, marker = self._versions.renumber(event, marker, after, here.clock)
+                if has_shared_time(own) and not may_lose and after == own.time:
+                    event = replace(event, time=own.time)  # A new timestamp would beat later multi-puts on this key.
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))

@@ -100,6 +100,16 @@ def test_only_one_of_two_racing_deletes_finds_each_key() -> None:
 
 
 @each_always_writable_kind
+@pytest.mark.parametrize("ahead_ms", [90_000, 3_600_000])
+def test_a_later_overwrite_replaces_one_that_a_wrong_clock_has_dated_ahead(conflicts: str, ahead_ms: int) -> None:
+    cluster = RedisCluster(f"conflicts={conflicts}")
+    cluster.nodes[1].storage.hybrid_clock.tick(cluster.ports[1].wall_ms() + ahead_ms)
+    cluster.call(1, f"MSET {' 0 '.join(KEYS)} 0")
+    assert cluster.call(2, WRITES["mset"][0][0]) == b"OK"
+    assert values(cluster) == WRITES["mset"][1]
+
+
+@each_always_writable_kind
 @pytest.mark.parametrize("rival", ["DEL b:0", "DEL b:0 b:absent"])
 def test_a_key_counts_once_if_its_coordinator_stalls_in_a_delete_of_several(conflicts: str, rival: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")

@@ -56,6 +56,9 @@ async def overwrite(session: Session, writes: Sequence[PutRequest]) -> list[bool
         write = writes[place]
         context, existed = versions[place]
         session.hold(-len(write.value))  # The put accounts for the value's memory from here on.
+        if context.time >= shared_time:
+            # The key has a timestamp from a wrong clock. A multi-put would yield to that, so use an ordinary write.
+            return (await session.put(write)).outcomes == (1,)
         result = await session.put(replace(write, changes=(), delete=write.changes == DELETE, shared_time=shared_time))
         # Of racing deletes, only the first finds the key. But the coordinator may lack what the read has found.
         is_current = result.before is None or descends(result.before.context.clock, context.clock)
@@ -95,7 +98,9 @@ async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key,
     time_by_key: dict[Key, int] = {}
 
     def note(key: Key, found: GetResult) -> None:
-        time_by_key[key] = _shared_time_of(found.context)
+        # A value can still be shown beside the tombstone of a later multi-put, until that has replaced it.
+        shown = found.siblings[-1] if found.siblings else found.context
+        time_by_key[key] = shared_time_in(shown.ended, shown.time)
         take(key, found)
 
     await get_each(session, keys, note)

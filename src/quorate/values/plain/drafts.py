@@ -13,11 +13,14 @@ from msgspec.structs import replace
 
 from quorate.dynamo.versions.draft import Draft
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS, TIME_MAX
+from quorate.dynamo.versions.kinds import with_blind_flag
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Record, Sibling, VersionVector
 from quorate.values.crdt.sums import with_observed_resets
 from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.expiry.late_extensions import strings_that_fit
+from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.plain.unread import strings_before, with_unread
+from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import deleted_ids, ended_ids, seen_siblings, time_after_all
 from quorate.values.versions.attempts import latest_of, without_old_retries
 from quorate.values.versions.contexts import context_of, join_contexts, time_of, with_all_attempts
@@ -41,6 +44,14 @@ class Scope:
         """Values from before this time had expired when the client read the key (`Context.since`)."""
         self.unread: Sequence[Sibling] = ()
         """The expired strings that stay (`values.plain.unread`)."""
+
+
+def draft_of_value(request: PutRequest, bucket_ttl_ms: int, now_ms: int) -> Draft:
+    """The value that `request` writes, with its expiry."""
+    kind, expiry_ms = resolve_expiry(request, bucket_ttl_ms, now_ms)
+    if request.context is None:
+        kind = with_blind_flag(kind)
+    return Draft(request.value, request.content_type, kind, expiry_ms)
 
 
 def prepare(

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.limits import CLOCK_CHECK_INTERVAL_MS
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, SLOW_DISK
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mixed.operator import Stuck
@@ -34,6 +35,8 @@ class SeveralKeysSimulation(Phases[SeveralKeysClients]):
 
     def boot(self) -> None:
         self.cluster.upgrades = False
+        # As on a server, nodes use the median time. Keys with a timestamp from a wrong clock are written one by one.
+        self.cluster.options = replace(self.cluster.options, clock_check_interval_ms=CLOCK_CHECK_INTERVAL_MS)
         for number in self.cluster.machines:
             self.cluster.start(number)
         self.wait(self._is_cluster_settled, "the cluster did not start")
