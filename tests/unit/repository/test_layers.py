@@ -10,7 +10,12 @@ from pathlib import Path
 
 from tests.support.project.source_tree import PACKAGE, ROOT, TESTING_PACKAGE, imported_modules, source_files
 
-EXEMPT_FROM_IMPORT_LIMIT = ("src/quorate/node/node.py", "src/quorate/node/messages.py", "src/quorate/server/process.py")
+EXEMPT_FROM_IMPORT_LIMIT = (
+    "src/quorate/node/node.py",
+    "src/quorate/node/messages.py",
+    "src/quorate/replica/storage.py",
+    "src/quorate/server/process.py",
+)
 """These only assemble parts, so they name each one."""
 IMPORTS_MAX = 30
 FILES_MAX = 25

@@ -89,7 +89,7 @@ _TABLE_COUNTERS = (
     "Scan",
     "GetRecords",
 )
-_REDIS_COUNTERS = ("command", "multi", "script", "pipelined")
+_REDIS_COUNTERS = ("command", "multi", "script", "pipelined", "GET", "SET", "INCR")
 _DATABASE_COUNTERS = ("read", "write", "transfer")
 ACKNOWLEDGED_COUNTERS = (
     *(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COUNTERS, *_TABLE_COUNTERS, *_DATABASE_COUNTERS)),
