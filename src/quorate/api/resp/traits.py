@@ -81,6 +81,8 @@ class Traits(TypedDict, total=False):
     """True if the command replaces or deletes whole keys, whatever they hold."""
     overwrite_steps: Callable[[Any, list[bytes]], list[Step]]
     """Given the `Call` and the arguments, returns the writes of such a command, or of one that changes a TTL."""
+    amount_of: Callable[[list[bytes]], int]
+    """Given the arguments, returns the integer that the command adds to its key. Raises `CallerError`."""
 
     # Order and route.
     queued_as: Callable[[list[bytes]], list[bytes]]

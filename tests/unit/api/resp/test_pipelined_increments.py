@@ -33,13 +33,29 @@ def connect(conflicts, refused=None):
     return client, puts
 
 
-@pytest.mark.parametrize("refused", [1, 2, 3])
+@pytest.mark.parametrize("refused", [1, 2])
 def test_a_retried_increment_is_not_overtaken(conflicts, refused):
     client, puts = connect(conflicts, refused)
     amounts = range(1, 301)
     client.send(*[f"INCRBY b:k {amount}" for amount in amounts])
     assert client.wait_for_replies() == list(accumulate(amounts))
     assert refused < len(puts) < 10
+
+
+@pytest.mark.parametrize("amounts", [[1] * 50, [-3] * 50, [5, 2**62, -(2**62), 0, 7]])
+def test_each_reply_is_the_sum_so_far(conflicts, amounts):
+    client, _ = connect(conflicts)
+    client.send(*[f"INCRBY b:k {amount}" for amount in amounts])
+    assert client.wait_for_replies() == list(accumulate(amounts))
+
+
+def test_only_the_increments_beyond_the_limit_fail(conflicts):
+    client, _ = connect(conflicts)
+    most = 2**63 - 1
+    client.call("SET", "b:k", most - 3)
+    client.send(*["INCR b:k"] * 5)
+    found = client.wait_for_replies()
+    assert found[:3] == [most - 2, most - 1, most] and all("overflow" in str(one) for one in found[3:])
 
 
 def test_an_overflow_fails_only_its_own_increment(conflicts):

@@ -195,6 +195,7 @@ def _increment_command(name: str, sign: int, arguments: int, summary: str, examp
         is_one_put=True,
         joins_batches=True,
         fast_path=partial(plain.fast_increment_handler, sign),
+        amount_of=partial(parse_increment, sign=sign),
         events=writes("$", b"incrby"),
         grows=True,
         is_short=True,

@@ -2,7 +2,7 @@
 
 They start together, and enter a queue of their connection. Consecutive ones run as one batch (`api.resp.one_key`). None
 has been answered, so all may take effect at one instant. If the batch is refused, each runs alone, and so succeeds or
-fails as it would without a pipeline.
+fails as it would without a pipeline. Increments need no batch, because their sum is one write.
 
 Rejected: sending the commands side by side. A retry or another coordinator could reorder them.
 """
@@ -12,8 +12,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
+from quorate.api.resp import replies
 from quorate.api.resp.call import Call, ClientCall, count_lookups, until_served
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
@@ -21,13 +23,16 @@ from quorate.api.resp.one_key import access_of, combined_access, run_on_one_key
 from quorate.api.resp.traits import Handler
 from quorate.base import limits, steps
 from quorate.base.admission.limit import ABANDONED
+from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Operation
 from quorate.data.transactions.one_key import Access
+from quorate.data.types import counters
 
 _COMMANDS_MAX: Final = 1_024
+_SUM_MAX: Final = 2**62
 _BYTES_MAX: Final = limits.MIB
 """A batch ends after the command with which the client's unsent replies have grown by this much."""
 
@@ -41,6 +46,8 @@ class JoinedCommand(NamedTuple):
     run_in_batch: Callable[[Call], Operation[Any]]
     run_alone: Callable[[], Operation[Any]]
     reply: Callable[[Any], None]
+    amount: int = 0
+    """What the command adds to its counter, or 0 if it is no valid increment."""
 
 
 def joined_handler(command: Command) -> Handler:
@@ -58,9 +65,18 @@ def joined_handler(command: Command) -> Handler:
         call.command = arguments
         key = call.key(command.keys(arguments)[0])
         alone = partial(until_served, call, run, arguments)
-        join(JoinedCommand(call, key, access, partial(run_in_batch, arguments), alone, call.reply))
+        amount = _amount_of(command, arguments)
+        join(JoinedCommand(call, key, access, partial(run_in_batch, arguments), alone, call.reply, amount))
 
     return handler
+
+
+def _amount_of(command: Command, arguments: list[bytes]) -> int:
+    amount_of = command.traits.get("amount_of")
+    try:
+        return 0 if amount_of is None else amount_of(arguments)
+    except CallerError:
+        return 0
 
 
 def join(command: JoinedCommand) -> None:
@@ -97,7 +113,7 @@ async def _run_queue(connection: RespConnection, lane: Key | None) -> None:
             refused_count = max(0, refused_count - 1)
             results = [await outcome_of(batch[0].call, batch[0].run_alone())]
         else:
-            results = await _run_together(batch)
+            results = await (_add_together(batch) if _may_add_together(batch) else _run_together(batch))
             refused_count = 0 if results else len(batch)
         for result in results:
             queue[0].call.announce_writes()
@@ -113,6 +129,31 @@ def _leading_batch(queue: deque[JoinedCommand]) -> list[JoinedCommand]:
             break
         batch.append(command)
     return batch
+
+
+def _may_add_together(batch: list[JoinedCommand]) -> bool:
+    """True for increments in one direction, of which one overflows only if their sum does. Each would need its own
+    keyspace event."""
+    amounts = [command.amount for command in batch]
+    has_one_direction = min(amounts) > 0 or max(amounts) < 0
+    has_listeners = batch[0].call.database.store.notifications.interest
+    return has_one_direction and abs(sum(amounts)) <= _SUM_MAX and not has_listeners
+
+
+async def _add_together(batch: list[JoinedCommand]) -> list[Any]:
+    """Send the sum of the increments. Returns their results, or none if nothing was done."""
+    call, key = batch[0].call.fork(), batch[0].key
+    amounts = [command.amount for command in batch]
+    total = await outcome_of(call, until_served(call, partial(_add, key), sum(amounts)))
+    if isinstance(total, Failure):
+        return [total] * len(batch) if total.kind == "unknown" else []
+    assert isinstance(total, int), "adding an integer gives one"
+    before = total - sum(amounts)
+    return [replies.integer(before + added) for added in accumulate(amounts)]
+
+
+def _add(key: Key, call: Call, amount: int) -> Operation[int | bytes]:
+    return counters.add(call, key, amount)
 
 
 async def _run_together(batch: list[JoinedCommand]) -> list[Any]:
