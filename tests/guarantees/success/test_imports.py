@@ -141,7 +141,7 @@ def test_all_exported_parts_of_a_collection_get_the_ttl_of_its_first_part() -> N
         return [b'["b"]', b"t", 0, 1, b"", 0] if cursor else [b'["a"]', b"t", 5_000, 1, b"b", 1]
 
     async def values() -> list[Value]:
-        return [read_line(line)[1][0] async for line in lines_in_parts(b"k", read)]
+        return [read_line(line)[1][0] async for line in lines_in_parts(b"k", read, write_line)]
 
     assert asyncio.run(values()) == [Value(b'["a"]', "t", 5_000, 0, True), Value(b'["b"]', "t", 5_000, 1, True)]
 

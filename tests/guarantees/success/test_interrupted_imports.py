@@ -44,6 +44,7 @@ def export_of_parts(first_ms: int, by_bucket: bool = True, later_ms: int | None 
     return b"".join(write_line(b"k", [value]) for value in values)
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize("puts", [0, 1, 2])
 @pytest.mark.parametrize(("then", "newest"), [("PING", b"3"), ("INCR b:k", b"4")], ids=["strings", "counter"])
 def test_an_interrupted_import_stores_all_siblings_even_if_some_expire_meanwhile(
@@ -52,6 +53,8 @@ def test_an_interrupted_import_stores_all_siblings_even_if_some_expire_meanwhile
     cluster = import_cluster(monkeypatch, "siblings")
     execute(cluster, "KV.BUCKET b ttl=3; wait 1000; PING")
     write_siblings(cluster, "1", "2", "3")
+    # Siblings get a counter only in a partition, or did so in 0.16.
+    monkeypatch.setattr("quorate.values.crdt.edit_buffer.must_be_merged", lambda siblings: False)
     execute(cluster, then)
     body = export_bucket(cluster)
     interrupt_import(cluster, tmp_path, body, puts, 4_000)

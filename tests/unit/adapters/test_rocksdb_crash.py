@@ -23,6 +23,7 @@ from quorate.adapters.storage.shutdown_marker import read_marker
 from quorate.base.errors import StorageError
 from quorate.base.ports import OpenReport, Space, Witness
 from tests.support.disks.live_copies import copy_at_rest
+from tests.support.disks.shared_memory import needs_shared_memory
 
 SCAN_END_KEY = b"\xff" * 64
 BATCH_COUNT = 50
@@ -104,6 +105,7 @@ def test_an_unclean_stop_of_the_machine_is_reported_as_possible_data_loss(
     engine.close()
 
 
+@needs_shared_memory
 def test_a_reboot_after_a_clean_stop_loses_nothing(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
@@ -170,6 +172,7 @@ def test_recovery_from_a_torn_log_keeps_a_prefix_of_the_writes(
     engine.close()
 
 
+@needs_shared_memory
 def test_a_store_that_lost_its_last_writes_after_a_clean_stop_is_detected(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
@@ -186,6 +189,7 @@ def test_a_store_that_lost_its_last_writes_after_a_clean_stop_is_detected(
     assert (tmp_path / "n1" / marker_module.MARKER_NAME).read_bytes() != marker
 
 
+@needs_shared_memory
 def test_a_store_that_never_held_data_opens_as_new(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     open_engine(tmp_path / "n1", loop).close()
     engine = open_engine(tmp_path / "n1", loop)
@@ -197,6 +201,7 @@ def test_a_store_that_never_held_data_opens_as_new(tmp_path: Path, loop: asyncio
     again.close()
 
 
+@needs_shared_memory
 def test_the_marker_file_and_shared_memory_name_the_same_incarnation(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
@@ -223,6 +228,7 @@ def restore_copy(path: Path, copy: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["moved elsewhere", "put back"])
+@needs_shared_memory
 def test_a_copy_of_a_running_store_is_reported_as_possibly_missing_writes(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, how: str
 ) -> None:
@@ -243,6 +249,7 @@ def test_a_copy_of_a_running_store_is_reported_as_possibly_missing_writes(
     again.close()
 
 
+@needs_shared_memory
 def test_a_copy_of_a_closed_store_is_detected_if_the_original_has_run_since(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
@@ -313,6 +320,7 @@ def test_high_water_marks_of_deleted_stores_are_removed_except_for_the_most_rece
     assert [high_water_mark_file(store).exists() for store in stores] == [True, False, True]
 
 
+@needs_shared_memory
 def test_a_high_water_mark_file_of_another_user_is_ignored(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:

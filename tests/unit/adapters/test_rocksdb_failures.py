@@ -19,6 +19,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME, read_marker
 from quorate.base.errors import DamagedRecord, StartupError, StorageError
 from quorate.base.ports import OpenReport, Space
+from tests.support.disks.shared_memory import needs_shared_memory
 
 SCAN_END_KEY = b"\xff" * 64
 
@@ -83,6 +84,7 @@ def test_a_full_disk_stops_writes_and_loses_nothing_acknowledged(
     again.close()
 
 
+@needs_shared_memory
 def test_a_disk_that_is_full_at_the_start_leaves_the_marker_file_intact(
     small_disk: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
@@ -105,6 +107,7 @@ def test_a_disk_that_is_full_at_the_start_leaves_the_marker_file_intact(
     again.close()
 
 
+@needs_shared_memory
 def test_a_write_failure_is_permanent_even_if_the_disk_recovers(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
@@ -147,6 +150,7 @@ class FailingOnceDatabase:
         self._database.close()
 
 
+@needs_shared_memory
 def test_a_sync_failure_is_permanent_and_is_remembered_after_a_restart(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
