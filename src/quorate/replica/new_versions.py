@@ -231,7 +231,8 @@ class NodeVersions:
         record = found.record
         seen = request.context
         name = key_hash(key)
-        refuse_foreign_context(seen, name)
+        if seen is not None:
+            refuse_foreign_context(seen, name)
         replaces_all = seen is None or last_write_wins
         if seen is not None and request.condition:  # `node.common.conditional_delete`
             if record is None or record.clock != seen.clock:

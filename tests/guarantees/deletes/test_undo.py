@@ -205,18 +205,14 @@ def test_a_swap_that_repeats_a_bucket_is_refused():
     assert cluster.names() == names
 
 
-def test_config_set_logs_a_maxmemory_below_the_size_of_the_data(caplog):
+def test_config_set_refuses_a_maxmemory_that_would_evict_stored_keys():
     cluster = UndoCluster()
     cluster.fill("a", 17)
-    for setting, is_logged in [
-        ("maxmemory 200gb", False),
-        ("maxmemory 20", True),
-        ("maxmemory-policy allkeys-lru", True),
-    ]:
-        caplog.clear()
+    for setting in ("maxmemory 200gb", "maxmemory 20"):  # Without a policy, nothing is evicted.
         assert cluster.redis("CONFIG", "SET", *setting.split()) == b"OK"
-        cluster.world.run(1_000)
-        assert any("user default" in line and "17 keys" in line for line in caplog.messages) == is_logged
+    assert "17 keys" in str(cluster.redis("CONFIG", "SET", "maxmemory-policy", "allkeys-lru"))
+    cluster.world.run(1_000)
+    assert cluster.redis("DBSIZE") == 17
 
 
 def test_several_buckets_are_swapped_in_one_change_or_not_at_all():

@@ -73,7 +73,7 @@ def test_a_large_mget_across_groups_does_not_chase_scattered_writes():
             cluster.world.run(1)
         assert reader.reply()[:100] == VALUES
         keys_asked.append(sum(len(one.keys) for _, _, one in cluster.sent if type(one) is BulkRead))
-    assert keys_asked[1] < 1.7 * keys_asked[0]  # Three passes instead of two.
+    assert keys_asked[1] < 2.2 * keys_asked[0]  # Four passes instead of two: it ends by locking all keys.
 
 
 @pytest.mark.extended
