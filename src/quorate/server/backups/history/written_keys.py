@@ -22,13 +22,18 @@ def written_keys(
     """Yield each key whose record may differ between two seconds, often several times. The history must cover all
     seconds in between. Raises `DamagedRecord`."""
     for folder, found in catalog.segments.items():
-        segments = [one for one in found if one.last_s > after_s and _follows_s(one) < last_s]
+        # A backup begins a run. Its opening has the writes since the last mark, although it bears that mark's second.
+        segments = [one for one in found if one.last_s + _opens(one) > after_s and _follows_s(one) < last_s]
         with closing(SegmentReader(catalog.files, folder, keys, scratch, segments)) as reader:
-            for step in (step for one in segments for step in reader.steps(one)):
-                for stored_key, body in records_in(step) if step.second > after_s else ():
+            for segment, step in ((one, step) for one in segments for step in reader.steps(one)):
+                for stored_key, body in records_in(step) if step.second + _opens(segment) > after_s else ():
                     yield from _keys_decided_by(stored_key, body)
                 if step.second >= last_s:
                     break
+
+
+def _opens(segment: Segment) -> bool:
+    return segment.description.origin is not None
 
 
 def _follows_s(segment: Segment) -> int:
