@@ -31,6 +31,7 @@ from quorate.cli.selection.key_sets import in_batches, temporary_key_set, tempor
 from quorate.cli.selection.time_window import TimeWindow
 from quorate.data.tables.table import Table
 from quorate.data.typed.key_states import KeyState
+from quorate.interface.calls.members import ListMembers
 from quorate.interface.calls.restores import BeginRestore, ReadStates
 from quorate.server.backups.selection import Selection
 
@@ -172,7 +173,21 @@ class KeyComparison:
         ]
 
     def _fetch_states(self, bucket: bytes, keys: list[bytes]) -> Iterable[tuple[bytes, KeyState]]:
-        return zip(keys, map(KeyState._make, self.link.call(ReadStates(bucket, keys)) if keys else ()), strict=True)
+        return zip(keys, map(KeyState._make, self._read_states(ReadStates(bucket, keys)) if keys else ()), strict=True)
+
+    def _read_states(self, call: ReadStates) -> list[tuple[int, int, bytes]]:
+        try:
+            return self.link.call(call)
+        except CallerError:
+            # Nodes of 0.16 lack this call, so during an upgrade a newer member answers it.
+            members = self.link.call(ListMembers()).members
+            older = [one for one in members if (one.software or "").startswith("0.16.")]
+            upgraded = [one for one in members if one not in older and one.state == "up"]
+            if not older:
+                raise
+            if not upgraded:
+                raise CallerError("comparing keys needs a node of 0.17; upgrade one first") from None
+            return self.destination.cluster._replace(node=upgraded[0].client_address).call(call)
 
     def _require_named_keys(self, bucket: bytes, changes: list[KeyChange]) -> None:
         """Refuse a --key that is probably mistyped."""
