@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import subprocess
@@ -14,6 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
+import quorate
+
 ROOT = Path(__file__).parents[2]
 BUSY_CORES_MAX = 0.1
 SAMPLE_S = 2.0
@@ -23,19 +24,6 @@ _IDLE_COLUMNS = (3, 4)
 """Idle, and waiting for the disk. Time that the hypervisor has stolen counts as busy."""
 _COLUMNS = 8
 """The further columns of /proc/stat repeat parts of these."""
-_DESCRIBE_SCRIPT = """
-import json, sys, quorate, quorate._compiled
-print(json.dumps([sys.executable, sys.version, quorate.__version__, quorate._compiled.COMPILED]))
-"""
-
-
-class Installation(NamedTuple):
-    """A release of Quorate, and the Python that runs it."""
-
-    python: str
-    python_build: str
-    version: str
-    is_compiled: bool
 
 
 class Conditions(NamedTuple):
@@ -43,7 +31,6 @@ class Conditions(NamedTuple):
 
     version: str
     commit: str
-    baseline_version: str
     processor: str
     cores: int
     python: str
@@ -54,29 +41,6 @@ class Conditions(NamedTuple):
             f"Measured in one run on {self.date}, with Quorate {self.version} (commit {self.commit}), compiled, and "
             f"{self.python}. Three nodes and their clients share {self.cores} cores ({self.processor})."
         )
-
-
-def inspect_installation(python: str) -> Installation:
-    try:
-        output = subprocess.check_output([python, "-c", _DESCRIBE_SCRIPT])
-    except (OSError, subprocess.CalledProcessError):
-        raise SystemExit(f"{python} cannot import Quorate. Name the Python of an installation.") from None
-    return Installation(*json.loads(output))
-
-
-def find_objections(ours: Installation, baseline: Installation) -> list[str]:
-    """Return the reasons why these two installations cannot be compared fairly."""
-    objections = [
-        f"{one.python} runs Quorate uncompiled. Run `make compile` in its checkout, and unset QUORATE_PURE."
-        for one in (ours, baseline)
-        if not one.is_compiled
-    ]
-    if ours.python_build != baseline.python_build:
-        objections.append(
-            f"The baseline runs on Python {baseline.python_build}, and this checkout on {ours.python_build}. "
-            "Install both with the same Python."
-        )
-    return objections
 
 
 def count_busy_cores(before: str, after: str, cores: Collection[int]) -> float:
@@ -114,7 +78,7 @@ def is_python_optimised() -> bool:
     return "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "") or sys.base_prefix == "/usr"
 
 
-def record_conditions(ours: Installation, baseline: Installation) -> Conditions:
+def record_conditions() -> Conditions:
     def git(*arguments: str) -> str:
         return subprocess.check_output(["git", "-C", ROOT, *arguments], text=True).strip()
 
@@ -122,11 +86,10 @@ def record_conditions(ours: Installation, baseline: Installation) -> Conditions:
     models = re.findall(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     kind = "the system's" if sys.base_prefix == "/usr" else "optimised" if is_python_optimised() else "unoptimised"
     return Conditions(
-        version=ours.version,
+        version=quorate.__version__,
         commit=git("rev-parse", "--short", "HEAD") + changes,
-        baseline_version=baseline.version,
         processor=models[0] if models else os.uname().machine,
         cores=len(os.sched_getaffinity(0)),
-        python=f"{kind} Python {ours.python_build.split()[0]}",
+        python=f"{kind} Python {sys.version.split()[0]}",
         date=datetime.now(UTC).date().isoformat(),
     )

@@ -1,22 +1,23 @@
-"""Measure the headline figures in one run, each beside its peers and the last release. It needs Linux and root.
+"""Measure the headline figures in one run, each beside peers that sync as often. It needs Linux and root.
 
-    python -m benchmarks.headline.measure [--cassandra] [--baseline OLD/bin/python] [--only requests,queues] [--smoke]
+    python -m benchmarks.headline.measure [--no-cassandra] [--only requests,queues] [--smoke]
 
-    requests  throughput with 64 requests in flight, and tails at fixed rates, beside Redis Cluster and etcd
+    requests  throughput with 64 requests in flight, and tails at fixed rates, beside etcd, Cassandra and Redis Cluster.
+              All stores sync each write. Then all start again without syncs, for the throughput of writes
     goodput   MGETs from clients that time out, beside one Redis and etcd. Only this part needs root
-    queues    Celery, RQ and BullMQ with `--as-redis`, beside one Redis
-    tables    DynamoDB's API with 32 connections, beside dynalite
+    queues    Celery, RQ and BullMQ with `--as-redis`, beside one Redis that syncs each write
+    tables    DynamoDB's API with 32 connections, synced and unsynced, beside dynalite, which does not sync
 
 The methods are those of `throughput.py`, `latency.py`, `goodput.py`, `job_queues.py` and `dynamodb.py`. The first run
-also installs the peers, and compiles the last release. That needs Go 1.26, micromamba and npm, and for Cassandra Java
-17 and Maven. `--cassandra` adds it to the requests, once its rates have stopped rising. That can take half an hour.
+also installs the peers. That needs Go 1.26, micromamba and npm, and for Cassandra Java 17 and Maven. Cassandra is
+measured once its rates have stopped rising, which takes 5 to 30 minutes for each of its two starts.
 
-It refuses to run unless both releases are compiled, and use the same Python. It checks that the cores are quiet before
-and after each part, but cannot notice other work during one. Use an optimised Python, such as Debian's: in a fresh
-clone, run `make headline PYTHON=/usr/bin/python3`.
+It refuses to run uncompiled. It checks that the cores are quiet before and after each part, but cannot notice other
+work during one. Use an optimised Python, such as Debian's: in a fresh clone, run
+`make headline PYTHON=/usr/bin/python3`.
 
-The results go to build/headline after each part. In tables.md, the first table has all figures, and the second is for
-the README: the main figures, and those with the worst ratios.
+The results go to build/headline after each part. In tables.md, the first table is for the README, and the others are
+for docs/internals/performance.md.
 """
 
 from __future__ import annotations
@@ -28,26 +29,22 @@ import signal
 import sys
 from pathlib import Path
 
-from tests.releases.installed import PREVIOUS
-
 from benchmarks.headline import conditions
 from benchmarks.headline.conditions import Conditions
-from benchmarks.headline.figures import Figure, choose_for_readme, format_table
-from benchmarks.headline.parts import FULL, METHODS, PARTS, SMOKE, Run, install_peers
-from benchmarks.request_cost.instructions import compiled_release
+from benchmarks.headline.figures import Row, format_tables
+from benchmarks.headline.parts import FULL, PARTS, SMOKE, Run, install_peers
 from benchmarks.shared.local_nodes import say
+from quorate._compiled import COMPILED
 
 SMOKE_WARNING = "**A smoke test, without checks. These numbers are not measurements: do not publish them.**"
-RATIOS_NOTE = "The ratio in brackets is above 1 where Quorate does better."
 
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--cassandra", action="store_true", help="also measure Cassandra, fully warmed up")
-    parser.add_argument("--baseline", metavar="PYTHON", help="use this installation of the last release")
+    parser.add_argument("--no-cassandra", action="store_true", help="leave out Cassandra, which warms up slowly")
     parser.add_argument("--only", default=",".join(PARTS), help="the parts to run, separated by commas")
     parser.add_argument("--smoke", action="store_true", help="only test that the parts run, briefly and without checks")
-    parser.add_argument("--install", action="store_true", help="only install the peers and the last release")
+    parser.add_argument("--install", action="store_true", help="only install the peers")
     options = parser.parse_args()
     options.only = list(dict.fromkeys(options.only.split(",")))
     if unknown := [name for name in options.only if name not in PARTS]:
@@ -60,50 +57,41 @@ def parse_options() -> argparse.Namespace:
 def main() -> None:
     options = parse_options()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # This stops the servers too.
-    is_checked = not (options.smoke or options.install)
-    ours = conditions.inspect_installation(sys.executable)
-    if is_checked:
-        refuse(conditions.find_objections(ours, ours)[:1])  # Fail before the minutes of installing.
-        conditions.wait_for_quiet_cores()
-    baseline_python = options.baseline or str(compiled_release(PREVIOUS.commit) / ".venv" / "bin" / "python")
-    baseline = conditions.inspect_installation(baseline_python)
-    if is_checked:
-        refuse(conditions.find_objections(ours, baseline))
+    if not (options.smoke or options.install):
+        if not COMPILED:
+            raise SystemExit("Quorate runs uncompiled. Run `make compile`, and unset QUORATE_PURE.")
+        conditions.wait_for_quiet_cores()  # Fail before the minutes of installing.
         if not conditions.is_python_optimised():
             say("This Python was built without optimisations, which slows Quorate down. The results will say so.")
     folder = conditions.ROOT / "build" / ("headline-smoke" if options.smoke else "headline")
-    run = Run(baseline_python, options.cassandra, SMOKE if options.smoke else FULL, folder)
+    run = Run(not options.no_cassandra, SMOKE if options.smoke else FULL, folder)
     install_peers(run)
     if not options.install:
-        measure_parts(run, options.only, conditions.record_conditions(ours, baseline))
-
-
-def refuse(objections: list[str]) -> None:
-    if objections:
-        raise SystemExit("\n".join(objections))
+        measure_parts(run, options.only, conditions.record_conditions())
 
 
 def measure_parts(run: Run, names: list[str], recorded: Conditions) -> None:
     """Measure and save one part after the other. A part after which the cores are busy is not saved."""
     is_smoke = run.effort == SMOKE
     run.folder.mkdir(parents=True, exist_ok=True)
-    figures: list[Figure] = []
+    rows: list[Row] = []
     if not is_smoke:
         conditions.wait_for_quiet_cores()
     for name in names:
         say(f"\n== {name}")
-        figures += PARTS[name](run)
+        rows += PARTS[name](run)
         if not is_smoke:
             conditions.wait_for_quiet_cores()
-        save_results(run.folder, figures, recorded, is_smoke)
+        save_results(run.folder, rows, recorded, is_smoke)
     say(f"\n{(run.folder / 'tables.md').read_text()}\nThe results are in {run.folder}.")
 
 
-def save_results(folder: Path, figures: list[Figure], recorded: Conditions, is_smoke: bool) -> None:
-    tables = [format_table(chosen, recorded.baseline_version) for chosen in (figures, choose_for_readme(figures))]
+def save_results(folder: Path, rows: list[Row], recorded: Conditions, is_smoke: bool) -> None:
+    readme = format_tables([row for row in rows if row.is_for_readme])
+    others = format_tables([row for row in rows if not row.is_for_readme])
     opening = SMOKE_WARNING if is_smoke else recorded.describe()
-    (folder / "tables.md").write_text("\n\n".join([f"{opening} {RATIOS_NOTE}", *tables, METHODS]) + "\n")
-    document = {"is_smoke": is_smoke, **recorded._asdict(), "figures": [figure._asdict() for figure in figures]}
+    (folder / "tables.md").write_text("\n\n".join(filter(None, [opening, readme, others])) + "\n")
+    document = {"is_smoke": is_smoke, **recorded._asdict(), "rows": [row._asdict() for row in rows]}
     (folder / "figures.json").write_text(json.dumps(document, indent=1))
 
 

@@ -264,8 +264,9 @@ async def time_stream(addresses: list[str], count: int) -> None:
     say(f"PutItem with a stream of one shard: {rate:.0f}/s; in the stream after {1000 * late_s:.0f} ms at p99")
 
 
-def start_quorate(python: str, stack: ExitStack) -> Store:
+def start_quorate(python: str, stack: ExitStack, durability: str = "fsync") -> Store:
     cluster = stack.enter_context(installed_cluster(python))
+    cluster.command("bucket", "set", "--defaults", f"durability={durability}")
     with Link(cluster.addresses[0]) as link:
         link.command("KV.BUCKET", "native", "conflicts=none")
     ports = [int(address.rpartition(":")[2]) + HTTP_PORT_OFFSET for address in cluster.addresses]

@@ -3,7 +3,7 @@
     python -m benchmarks.other_stores.job_queues [--nodes 3] [--rounds 3] [--jobs 200] [--wakes 500] [--other PYTHON]
         [--at-once 1,17] [--profile] [QUEUE ...]
 
-It runs a cluster with `--as-redis`, and a Redis that syncs its log once a second. On Quorate, each of three workers
+It runs a cluster with `--as-redis`, and a Redis that also syncs each write. On Quorate, each of three workers
 uses a different node, and the worker that is timed does not use its producer's node. The servers take turns, so that a
 change in the machine's speed affects all alike. The table has the medians of the rounds. BullMQ needs `npm`.
 
@@ -60,13 +60,14 @@ class Round(NamedTuple):
 
 
 @contextmanager
-def redis_server(folder: Path, program: str | None = None) -> Iterator[int]:
+def redis_server(folder: Path, program: str | None = None, appendfsync: str = "everysec") -> Iterator[int]:
     """Run Redis, and yield its port. Falls back to redis-check-rdb, which is the same binary as redis-server."""
     program = program or shutil.which("redis-server") or shutil.which("redis-check-rdb")
     if program is None:
         raise SystemExit("redis-server is not installed")
     port = free_base_port(1) + 1
     options = ["--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "yes", "--dir", str(folder)]
+    options += ["--appendfsync", appendfsync]
     with subprocess.Popen(["redis-server", *options], executable=program, stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout is not None
@@ -171,7 +172,8 @@ def main() -> None:
         for name, python in releases.items():
             cluster = stack.enter_context(installed_cluster(python, options.nodes, "--as-redis"))
             servers[name] = Server(cluster.addresses, cluster.pids)
-        servers["Redis"] = Server([f"127.0.0.1:{stack.enter_context(redis_server(Path(folder)))}"] * 3, [])
+        port = stack.enter_context(redis_server(Path(folder), appendfsync="always"))
+        servers["Redis"] = Server([f"127.0.0.1:{port}"] * 3, [])
         for name, server in servers.items():
             cuts = statistics.quantiles(wake_times_ms(server.ports, options.wakes), n=100)
             say(f"{name}: a blocked worker has its job after {cuts[49]:.2f} ms (p99: {cuts[98]:.2f} ms)")

@@ -1,10 +1,11 @@
 """The stores that `throughput.py` and `latency.py` compare: how to install them, and start them on loopback.
 
-Settings follow the makers' advice for new clusters, and differ only where one machine demands it:
+Every store syncs a write before its reply, unless it is started without `is_synced`. Other settings follow the makers'
+advice for new clusters, and differ only where one machine demands it:
 
 - Cassandra: what its `cassandra_latest.yaml` and `jvm17-server.options` set. The heap is 2 GiB per node. Tokens are
   assigned, which balances the nodes exactly and lets them start at the same time.
-- Redis: a master and a replica for each node of the other stores. The append-only file is synced once per second.
+- Redis: a master and a replica for each node of the other stores.
 - etcd: its defaults, with the largest quota that its makers advise.
 - Quorate: its defaults, with the buckets in `BUCKETS`.
 """
@@ -53,6 +54,8 @@ JAVA_OPTIONS = """
     -XX:InitiatingHeapOccupancyPercent=70 -XX:+ExitOnOutOfMemoryError -XX:+PerfDisableSharedMem
     -Djava.net.preferIPv4Stack=true -Djdk.attach.allowAttachSelf=true -Dio.netty.tryReflectionSetAccessible=true"""
 CASSANDRA_COMPACTION = {"scaling_parameters": "T4", "target_sstable_size": "1GiB", "min_sstable_size": "100MiB"}
+CASSANDRA_SYNCED = {"commitlog_sync": "batch"}
+CASSANDRA_UNSYNCED = {"commitlog_sync": "periodic", "commitlog_sync_period": "10000ms"}
 LOGBACK_XML = """<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender"><encoder>
 <pattern>%d %-5level %msg%n</pattern></encoder></appender><root level="INFO"><appender-ref ref="out"/></root>
 </configuration>"""
@@ -103,16 +106,16 @@ def check_checksum(folder: Path, found: str, expected: str) -> None:
         raise SystemExit(f"{folder} has the checksum {found}, not {expected}. Delete the folder, and try again.")
 
 
-def start_quorate(folder: Path, stack: ExitStack, count: int) -> Cluster:
+def start_quorate(folder: Path, stack: ExitStack, count: int, *, is_synced: bool = True) -> Cluster:
     nodes = stack.enter_context(running_cluster(folder, count))
-    for bucket, setting in BUCKETS.items():
+    for bucket, setting in {"--defaults": "durability=fsync" if is_synced else "durability=os", **BUCKETS}.items():
         command = [*QUORATE_COMMAND, "bucket", "set", bucket, setting, "--node", nodes.address()]
         subprocess.run(command, capture_output=True, check=True)
     numbers = [member.number for member in nodes.members]
     return Cluster([nodes.address(number) for number in numbers], [nodes.pid(number) for number in numbers])
 
 
-def start_redis(folder: Path, stack: ExitStack, count: int) -> Cluster:
+def start_redis(folder: Path, stack: ExitStack, count: int, *, is_synced: bool = True) -> Cluster:
     base = free_base_port(2 * count)
     ports = range(base + 1, base + 1 + 2 * count)
     programs = INSTALL_FOLDER / "redis" / "bin"
@@ -121,7 +124,8 @@ def start_redis(folder: Path, stack: ExitStack, count: int) -> Cluster:
         data = folder / str(port)
         data.mkdir(parents=True)
         options = f"--port {port} --cluster-port {port + 100} --bind 127.0.0.1 --cluster-enabled yes"
-        options += " --appendonly yes --appendfsync everysec --repl-diskless-sync-delay 0"
+        options += f" --appendonly yes --appendfsync {'always' if is_synced else 'everysec'}"
+        options += " --repl-diskless-sync-delay 0"
         command: Command = [programs / "redis-server", *options.split(), "--save", "", "--dir", data]
         processes.append(start_process(command, data, stack))
     addresses = [f"127.0.0.1:{port}" for port in ports]
@@ -142,7 +146,9 @@ def start_redis(folder: Path, stack: ExitStack, count: int) -> Cluster:
     return Cluster(addresses, [process.pid for process in processes])
 
 
-def start_etcd(folder: Path, stack: ExitStack, count: int, program: Path = INSTALL_FOLDER / "etcd") -> Cluster:
+def start_etcd(
+    folder: Path, stack: ExitStack, count: int, program: Path = INSTALL_FOLDER / "etcd", *, is_synced: bool = True
+) -> Cluster:
     base = free_base_port(count)
     peers = {f"n{number}": f"http://127.0.0.1:{base + 100 + number}" for number in range(1, count + 1)}
     members = ",".join(f"{name}={url}" for name, url in peers.items())
@@ -157,6 +163,7 @@ def start_etcd(folder: Path, stack: ExitStack, count: int, program: Path = INSTA
             *options.split(),
             "--quota-backend-bytes",
             str(8 * 2**30),
+            f"--unsafe-no-fsync={not is_synced}",
             "--data-dir",
             data,
         ]
@@ -166,7 +173,7 @@ def start_etcd(folder: Path, stack: ExitStack, count: int, program: Path = INSTA
     return Cluster(addresses, [process.pid for process in processes])
 
 
-def start_cassandra(folder: Path, stack: ExitStack, count: int) -> Cluster:
+def start_cassandra(folder: Path, stack: ExitStack, count: int, *, is_synced: bool = True) -> Cluster:
     base = free_base_port(count)
     hosts = [f"127.0.0.{number}" for number in range(1, count + 1)]
     libraries = INSTALL_FOLDER / "cassandra"
@@ -180,6 +187,7 @@ def start_cassandra(folder: Path, stack: ExitStack, count: int) -> Cluster:
         data.mkdir(parents=True)
         (data / "logback.xml").write_text(LOGBACK_XML)
         settings = cassandra_settings(data, host, base, number * (2**64 // count) - 2**63 + 1)
+        settings |= CASSANDRA_SYNCED if is_synced else CASSANDRA_UNSYNCED
         (data / "cassandra.yaml").write_text(json.dumps(settings))  # Any JSON document is valid YAML.
         properties = {
             "cassandra.config": f"file://{data}/cassandra.yaml",
@@ -216,8 +224,6 @@ def cassandra_settings(data: Path, host: str, base: int, token: int) -> dict[str
         "native_transport_port": base + 1,
         "data_file_directories": [str(data / "data")],
         "commitlog_directory": str(data / "commitlog"),
-        "commitlog_sync": "periodic",
-        "commitlog_sync_period": "10000ms",
         "commitlog_disk_access_mode": "auto",
         "storage_compatibility_mode": "NONE",
         "memtable": {

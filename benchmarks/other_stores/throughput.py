@@ -1,4 +1,4 @@
-"""Compare the peak throughput of Quorate, Redis Cluster, Cassandra and etcd, with three nodes each.
+"""Compare the peak throughput of Quorate, Redis Cluster, Cassandra and etcd, with three syncing nodes each.
 
     python -m benchmarks.other_stores.throughput [--rounds 3] [--seconds 3] [--concurrency 64 1] [--value-bytes 1000]
 
@@ -43,7 +43,7 @@ Result = dict[str, Any]
 ResultsByPhase = dict[tuple[str, int], dict[str, list[Result]]]
 """Results by phase, requests in flight, and contender."""
 
-START_FUNCTIONS_BY_STORE: Final[dict[str, Callable[[Path, ExitStack, int], Cluster]]] = {
+START_FUNCTIONS_BY_STORE: Final[dict[str, Callable[..., Cluster]]] = {
     "quorate": start_quorate,
     "redis": start_redis,
     "cassandra": start_cassandra,
@@ -112,10 +112,10 @@ def main() -> None:
             say(f"{store}: {sum(map(memory_mib, cluster.pids)):.0f} MiB of memory in all {len(cluster.pids)} processes")
 
 
-def start(store: str, folder: Path, stack: ExitStack, nodes: int = 3) -> Cluster:
+def start(store: str, folder: Path, stack: ExitStack, nodes: int = 3, *, is_synced: bool = True) -> Cluster:
     """Start a cluster on empty directories, and wait until it has stored a value."""
     began = time.monotonic()
-    cluster = START_FUNCTIONS_BY_STORE[store](folder / store, stack, nodes)
+    cluster = START_FUNCTIONS_BY_STORE[store](folder / store, stack, nodes, is_synced=is_synced)
     load(Contender(store, store), cluster, "fill", keys=1)
     say(f"{store}: started in {time.monotonic() - began:.1f} s")
     return cluster

@@ -1,4 +1,4 @@
-"""The command for the headline figures refuses unfair runs, and its tables hide no bad ratio."""
+"""The command for the headline figures refuses unfair runs, and compares only stores that sync alike."""
 
 import itertools
 import json
@@ -9,20 +9,9 @@ from contextlib import nullcontext
 
 import pytest
 from benchmarks.headline import conditions, measure, parts
-from benchmarks.headline.conditions import Installation, count_busy_cores, find_objections
-from benchmarks.headline.figures import Figure, choose_for_readme, format_table
+from benchmarks.headline.conditions import count_busy_cores
+from benchmarks.headline.figures import Row, format_tables
 from benchmarks.headline.parts import FULL, Run
-
-COMPILED = Installation("new/python", "3.11.2 (main)", "0.16.0", True)
-
-
-def test_both_releases_must_be_compiled_and_use_the_same_python():
-    old = COMPILED._replace(python="old/python", version="0.15.0")
-    assert find_objections(COMPILED, old) == []
-    (objection,) = find_objections(COMPILED, old._replace(is_compiled=False))
-    assert "old/python" in objection
-    (objection,) = find_objections(COMPILED, old._replace(python_build="3.11.7 (main)"))
-    assert "3.11.7" in objection
 
 
 @pytest.mark.extended
@@ -45,15 +34,15 @@ def test_a_part_after_which_the_cores_are_busy_is_not_saved(tmp_path, monkeypatc
 
     def disturbed_part(_):
         busy[0] = 0.5
-        yield Figure("disturbed", 1, 1, {})
+        yield Row("disturbed", {"Quorate": 1})
 
     monkeypatch.setattr(conditions, "SAMPLE_S", 0)
     monkeypatch.setattr(conditions, "count_busy_cores", lambda *_: busy[0])
-    monkeypatch.setattr(measure, "PARTS", {"a": lambda _: [Figure("quiet", 1, 1, {})], "b": disturbed_part})
-    recorded = conditions.Conditions("0.16.0", "abc1234", "0.15.0", "a processor", 2, "Python 3.11.2", "2027-01-04")
+    monkeypatch.setattr(measure, "PARTS", {"a": lambda _: [Row("quiet", {"Quorate": 1})], "b": disturbed_part})
+    recorded = conditions.Conditions("0.16.0", "abc1234", "a processor", 2, "Python 3.11.2", "2027-01-04")
     with pytest.raises(SystemExit, match=r"0\.50 cores"):
-        measure.measure_parts(Run("", False, FULL, tmp_path), ["a", "b"], recorded)
-    assert [one["work"] for one in json.loads((tmp_path / "figures.json").read_text())["figures"]] == ["quiet"]
+        measure.measure_parts(Run(False, FULL, tmp_path), ["a", "b"], recorded)
+    assert [one["title"] for one in json.loads((tmp_path / "figures.json").read_text())["rows"]] == ["quiet"]
     assert all(fact in (tmp_path / "tables.md").read_text() for fact in ("abc1234", "a processor", "Python 3.11.2"))
 
 
@@ -65,25 +54,36 @@ def test_cassandra_is_measured_only_if_its_rates_stop_rising(growth, monkeypatch
         parts._warm_up_cassandra(None, FULL)
 
 
-def test_a_ratio_is_above_one_where_quorate_does_better():
-    figures = [
-        Figure("rate", 2_000, 1_000, {"Redis": 8_000, "etcd": 0}),
-        Figure("p99", 4, 8, {"Redis": 1, "etcd": None}, is_latency=True),
-        Figure("goodput", 0.8, 0.2, {"Redis": 0.8, "etcd": 0.001}),
+def test_rows_with_the_same_stores_share_a_table():
+    rows = [
+        Row("rate", {"Quorate": 2_000, "etcd": "default"}),
+        Row("jobs", {"Quorate": 30}),
+        Row("p99", {"Quorate": 4, "etcd": None}),
     ]
-    assert format_table(figures, "0.15.0").splitlines()[2:] == [
-        "| rate | 2,000 | 1,000 (2.00) | 8,000 (0.25) | etcd 0.00 |",
-        "| p99 | 4.00 | 8.00 (2.00) | 1.00 (0.25) | etcd overloaded |",
-        "| goodput | 0.80 | 0.20 (4.00) | 0.80 (1.00) | etcd 0.00 (over 50) |",
-    ]
+    first, second = (table.splitlines()[2:] for table in format_tables(rows).split("\n\n"))
+    assert first == ["| rate | 2,000 | default |", "| p99 | 4.00 | overloaded |"]
+    assert second == ["| jobs | 30 |"]
 
 
-def test_the_readmes_table_has_the_worst_ratio_to_each_peer_and_to_the_last_release():
-    figures = [
-        Figure("marked", 10, 5, {"Redis": 20, "etcd": 5}, is_for_readme=True),
-        Figure("unremarkable", 10, 9, {"Redis": 30}),
-        Figure("slower than before", 10, 11, {"Redis": 20}),
-        Figure("far behind Redis", 10, 5, {"Redis": 110}),
-        Figure("overloaded", None, None, {"etcd": 5}, is_latency=True),
-    ]
-    assert choose_for_readme(figures) == [figure for figure in figures if figure.work != "unremarkable"]
+def test_the_readmes_table_has_twenty_figures_and_each_row_has_stores_that_sync_alike(tmp_path, monkeypatch):
+    synced, unsynced = 1.0, 2.0
+
+    def start(*_, is_synced):
+        return synced if is_synced else unsynced
+
+    def measure_rates(contenders, clusters, _):
+        rates = {each.title: [{"ops_per_s": clusters[each.store]}] for each in contenders}
+        return {(phase, parts.IN_FLIGHT): rates for phase in contenders[0].phases}
+
+    def measure_tails(contenders, clusters, _):
+        return {each.title: {FULL.rates[0]: clusters[each.store]} for each in contenders}
+
+    monkeypatch.setattr(parts.throughput, "start", start)
+    monkeypatch.setattr(parts.throughput, "measure", measure_rates)
+    monkeypatch.setattr(parts.throughput, "pin_to_cores", lambda *_, **__: None)
+    monkeypatch.setattr(parts.latency, "measure", measure_tails)
+    monkeypatch.setattr(parts.latency, "without_overload", lambda curves, _: curves)
+    monkeypatch.setattr(parts.latency, "percentile", lambda value, _: value)
+    rows = parts.measure_requests(Run(True, FULL._replace(java_warm_up_s=0), tmp_path))
+    cells = [cell for row in rows if row.is_for_readme for cell in row.cells_by_store.values()]
+    assert [cell for cell in cells if not isinstance(cell, str)] == [synced] * 15 + [unsynced] * 5
