@@ -71,11 +71,11 @@ from quorate.values.versions.contexts import (
 from quorate.values.versions.ended_entries import hash_of_dot, hash_of_operation, retry_time_entry, shared_time_entry
 from quorate.values.versions.losers import is_loser, without_losers
 from quorate.values.versions.shared_times import (
-    KEPT_TICKS,
     has_shared_time,
     latest_shared_time,
     shared_time_in,
     without_shared_time,
+    yields_to,
 )
 from quorate.values.versions.write_rules import HEALTHY, WriteRules
 
@@ -139,13 +139,15 @@ def yielding_outcome(
     record = found.record
     latest = latest_shared_time(record)
     if first is not None:
-        own = decode_record(first.body).siblings[0]
+        sent = decode_record(first.body)
+        own = sent.siblings[0]
+        if record is None:  # A fallback has delivered its hint since the first round.
+            record = sent
         if own.kind == TOMBSTONE and own.operation in first.told.ended:
             return None  # A rival delete may have counted the key, so this one must not succeed.
         shared_time = own.time if has_shared_time(own) else 0
         latest = max(latest, shared_time_in(first.told.ended, first.told.time))
-    # A time that is too far ahead comes from a wrong clock, and not from a race.
-    if record is None or not 0 < shared_time < latest <= shared_time + KEPT_TICKS:
+    if record is None or not yields_to(shared_time, latest):
         return None
     result = PutResult(Context({}, time_of(record), key_hash(key)), len(record.siblings))
     return PreparedPut(result, encode_record(record), found.marker, NO_PREVIOUS, False)

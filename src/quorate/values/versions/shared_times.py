@@ -52,6 +52,12 @@ def latest_shared_time(record: Record | None) -> int:
     return latest
 
 
+def yields_to(shared_time: int, latest: int) -> bool:
+    """True if a put must yield to the multi-put of the time `latest`. A time that is too far ahead comes from a wrong
+    clock, and not from a race."""
+    return 0 < shared_time < latest <= shared_time + KEPT_TICKS
+
+
 def has_shared_time(sibling: Sibling) -> bool:
     """True if a multi-put has written `sibling`, and its timestamp is the shared time."""
     return bool(sibling.ended) and shared_time_in(sibling.ended, sibling.time) == sibling.time
