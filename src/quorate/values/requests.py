@@ -15,6 +15,7 @@ from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import Body, Count, Number
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import PlainPutRequest
+from quorate.dynamo.versions.record import VersionVector
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, PeerRequest
@@ -87,6 +88,8 @@ class PutRequest(PlainPutRequest, frozen=True):
     """Set if the put is a request of a MULTI or script on one always-writable key."""
     shared_time: Count = 0
     """The timestamp of all puts of one MSET, DEL or MULTI (`values.versions.shared_times`). Needs `LEVEL_0_17`."""
+    read_clock: VersionVector | None = None
+    """What the node of a delete with a `shared_time` has read. A coordinator that lacks any of it catches up first."""
 
 
 def may_grow(request: PutRequest) -> bool:

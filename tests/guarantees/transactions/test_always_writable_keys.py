@@ -9,8 +9,13 @@ from typing import Any
 import pytest
 
 from quorate.base.feature_level import LEVEL_0_16
+from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import Write
+from quorate.dynamo.store.records import PreviousRecord
+from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
+from quorate.replica.new_versions import FirstRound, yielding_outcome
 from quorate.values.requests import ForwardPut
+from quorate.values.versions.ended_entries import shared_time_entry
 from tests.support.clusters.redis_cluster import RedisCluster, drop, hold_back
 from tests.support.protocols.cluster_client import ClusterClient, session_of
 from tests.support.scenarios.commands import each_always_writable_kind
@@ -133,6 +138,36 @@ def test_a_key_counts_once_if_its_coordinator_stalls_in_a_delete_of_several(conf
         transmit(*sent)
     assert stalled.reply() != 1
     assert cluster.call(other, "GET b:0") is None
+
+
+@pytest.mark.parametrize("deletes", [1, 2, 3])
+def test_a_key_counts_once_if_its_coordinator_has_missed_it(deletes: int) -> None:
+    cluster = RedisCluster(anti_entropy=False)
+    (coordinator, other, _), _ = cluster.preference_list(b"0")
+    drop(cluster, lambda sender, target, message: target == coordinator and isinstance(message, Write | WriteBatch))
+    assert cluster.call(other, "SET b:0 v") == b"OK"
+    clients = [start(cluster, coordinator, ["DEL b:0 b:absent"]) for _ in range(deletes)]
+    assert sum(client.reply() for client in clients) == 1
+    assert cluster.call(other, "GET b:0") is None
+
+
+def test_a_delete_that_yields_to_a_later_mset_does_not_count_its_value() -> None:
+    cluster = RedisCluster()
+    (replica, *_), (outsider,) = cluster.preference_list(b"0")
+    let_go = hold_back(cluster, outsider, ForwardPut)
+    early = start(cluster, outsider, ["DEL b:0 b:absent"])
+    cluster.world.run(20)
+    cluster.call(replica, "MSET b:0 1 b:1 1")
+    let_go()
+    assert (early.reply(), cluster.call(replica, "DEL b:0")) == (0, 1)
+
+
+def test_a_second_round_yields_although_its_fallback_has_delivered_the_hint() -> None:
+    earlier, later = 1 << 50, (1 << 50) + 5
+    sent = Record({1: 1}, [Sibling(1, 1, earlier, b"v", ended=(shared_time_entry(earlier),))])
+    told = Context({1: 1, 2: 1}, later, 0, (shared_time_entry(later),))
+    outcome = yielding_outcome(b"key", PreviousRecord(None, 0, 0), 0, FirstRound(encode_record(sent), told, None))
+    assert decode_record(outcome.body) == sent
 
 
 @pytest.mark.parametrize("write", ["mset", "del"])

@@ -22,6 +22,7 @@ LIMITED_BY_THE_FRAME = [
     "Record.siblings",
     "Record.elements",
     "Context.clock",
+    "PutRequest.read_clock",
     "Intent.version",
     "Commit.keys",
     "OldStep.keys",

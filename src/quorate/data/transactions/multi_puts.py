@@ -21,7 +21,6 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of, stop_if_abandoned
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
-from quorate.dynamo.versions.version_vectors import descends
 from quorate.values.elements.changes import DELETE
 from quorate.values.requests import PutRequest
 from quorate.values.versions.shared_times import origin_of, shared_time_in
@@ -59,10 +58,10 @@ async def overwrite(session: Session, writes: Sequence[PutRequest]) -> list[bool
         if context.time >= shared_time:
             # The key has a timestamp from a wrong clock. A multi-put would yield to that, so use an ordinary write.
             return (await session.put(write)).outcomes == (1,)
-        result = await session.put(replace(write, changes=(), delete=write.changes == DELETE, shared_time=shared_time))
-        # Of racing deletes, only the first finds the key. But the coordinator may lack what the read has found.
-        is_current = result.before is None or descends(result.before.context.clock, context.clock)
-        return result.outcomes == (1,) if result.outcomes and is_current else existed
+        write = replace(write, changes=(), delete=write.changes == DELETE, shared_time=shared_time)
+        result = await session.put(replace(write, read_clock=context.clock) if write.delete else write)
+        # Racing deletes may all have read the key. Only the coordinator can tell which of them has removed it.
+        return result.outcomes == (1,) if result.outcomes else existed
 
     try:
         return await for_each(session, range(len(writes)), put)

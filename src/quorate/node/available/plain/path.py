@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.steps import run
@@ -40,10 +42,9 @@ from quorate.node.available.plain.rewrites import (
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
 from quorate.node.available.retries.forwarded import (
-    as_attempt,
     may_repeat,
     policy_for,
-    reply_with_previous,
+    reply_with_count,
     reports_if_key_existed,
     with_delete_count,
     with_id,
@@ -96,10 +97,10 @@ class PlainPath(Path):
             if request.shared_time and request.delete:
                 request = with_id(node, request)  # Replicas then report a rival delete (`second_round`).
             if request.forward_id:
-                request = as_attempt(node, put, request, found.record)
-            if request.shared_time and request.delete and not request.repeated:
-                put.reply = reply_with_previous(node, put, found.record)
+                request = replace(request, operation=request.forward_id)
             made = self._build_record(plain, request, found)
+            if request.delete and reports_if_key_existed(request):
+                put.reply = reply_with_count(node, put, request, found.record)
         except LongSelection as selection:
             self._restart_after(selection, plain)
             return
@@ -152,12 +153,13 @@ class PlainPath(Path):
         return not are_out_of_reach(self.node, put.witnesses, put.placement)
 
     def _ask_others_if_needed(self, put: PlainPut, request: PutRequest) -> bool:
-        """Start asking other nodes if they may hold an earlier attempt at this put, or data that the put's context
-        refers to. Returns True if the put must wait for their answers.
+        """Start asking other nodes if they may hold an earlier attempt at this put, or data that its writer has
+        read. Returns True if the put must wait for their answers.
         """
         node = self.node
         repeated = request.repeated
-        if (repeated or _has_incomplete_context(request)) and repeats.needs_read(node, put.placement, put.key, request):
+        may_need_read = repeated or request.read_clock is not None or _has_incomplete_context(request)
+        if may_need_read and repeats.needs_read(node, put.placement, put.key, request):
             run(repeat_reads.catch_up(node, put, request), partial(self._route_again, put))
             return True
         if put.first_round is None and not repeated:

@@ -23,8 +23,8 @@ from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
-from quorate.dynamo.requests import GetResult, PutReply, PutResult
-from quorate.dynamo.versions.record import TOMBSTONE, Context, Record, decode_record, encode_record
+from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
@@ -35,6 +35,7 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import with_nothing_deleted
 from quorate.values.versions.attempts import has_ended
 from quorate.values.versions.ended_entries import new_forward_id, nothing_deleted_entry
+from quorate.values.versions.shared_times import latest_shared_time, yields_to
 
 SILENCE_MS: Final = 150
 """A live target answers a probe within this time, even while it waits for its own replicas."""
@@ -175,12 +176,9 @@ def reports_if_key_existed(request: PutRequest) -> bool:
     return request.delete and (request.shared_time > 0 or is_repeated_delete(request))
 
 
-def as_attempt(node: NodeContext, put: Put, request: PutRequest, record: Record | None) -> PutRequest:
-    """Return a write that its client's node may repeat, with its id. A repeated DEL reports whether its key has
-    existed, as the merging path does."""
-    if is_repeated_delete(request):
-        put.reply = partial(_reply_with_count, put.reply, _has_existed(node, put.key, request, record))
-    return replace(request, operation=request.forward_id)
+def reply_with_count(node: NodeContext, put: Put, request: PutRequest, old: Record | None) -> PutReply:
+    """Wrap the reply to a plain delete, so that it reports whether its key has existed, as the merging path does."""
+    return partial(_add_count, put.reply, _has_existed(node, put.key, request, old))
 
 
 def with_delete_count(node: NodeContext, key: bytes, request: PutRequest, old: Record | None, body: bytes) -> bytes:
@@ -199,24 +197,12 @@ def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Rec
     if has_ended(record, request.forward_id) or node.storage.recent.was_replaced(key, record, request):
         return not has_note  # The repeat deletes nothing, so the value of that later write does not count.
     if result_of(record, key, node.ports.clock.wall_ms(), False).found:
-        return True
+        # A delete that yields removes nothing, and another delete may count the value.
+        return not yields_to(request.shared_time, latest_shared_time(record))
     # A concurrent delete may have been reported as the one that found the key.
     has_rival = any(one.kind == TOMBSTONE and one.operation != request.forward_id for one in record.siblings)
     return has_seen_operation(record, request.forward_id) and not (has_note or has_rival)
 
 
-def _reply_with_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
+def _add_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
     reply(replace(result, outcomes=(int(existed),)) if isinstance(result, PutResult) else result)
-
-
-def reply_with_previous(node: NodeContext, put: Put, record: Record | None) -> PutReply:
-    """Wrap the reply to a multi-put's delete, to add whether `record` had a value, and that record's version."""
-    reply = put.reply
-    found = result_of(record, put.key, node.ports.clock.wall_ms(), False)
-    outcomes = (int(found.found),)
-    before = GetResult(Context(found.context.clock), [])
-
-    def add_previous(result: PutResult | Failure) -> None:
-        reply(replace(result, outcomes=outcomes, before=before) if isinstance(result, PutResult) else result)
-
-    return add_previous

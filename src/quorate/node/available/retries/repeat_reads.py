@@ -2,6 +2,7 @@
 
 `catch_up` reads the key's other replicas. That is needed if the put is a retry (`repeats`), if its context had no room
 for all counter totals (`values.crdt.sums`), or if it must keep expired members of a collection (`values.plain.unread`).
+A multi-put's delete needs it to remove and count a value that its coordinator has missed.
 
 A replica's record then shows whether a newer write has replaced the put's first attempt. But a fallback holds only
 hints, and a `values.plain.second_round` involves other nodes' versions. In those two cases, `check_not_replaced` asks
@@ -21,10 +22,11 @@ from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import decode_record
-from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.dynamo.versions.version_vectors import join
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
-from quorate.node.available.retries.repeats import is_repeat, is_within_call, needs_version
+from quorate.node.available.retries.forwarded import is_repeated_delete
+from quorate.node.available.retries.repeats import is_repeat, is_within_call, lacks_versions, needs_version
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.late_attempts import ReplacementQuestion
 from quorate.node.common.requests.admission import request_of
@@ -57,7 +59,8 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> Failure 
     # time to write to fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
     reads = [_read_own_region(node, put, read_ms)]
-    if not optional or _lacks_version(node, key, request):
+    context = request.context
+    if not optional or (context is not None and needs_version(context) and lacks_versions(node, key, context.clock)):
         reads += [_read_other_region(node, put, replicas) for replicas in placement.far]
     found = await together([Wait[_ReadOutcome](partial(run, read)) for read in reads])
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
@@ -81,25 +84,13 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> Failure 
 def _needs_answer(node: NodeContext, request: PutRequest, member: int) -> bool:
     """A repeated DEL reports whether its key has existed, so it cannot go on without a replica that is expected, or
     that another host may reach."""
-    if not (request.delete and request.forward_id):
+    if not is_repeated_delete(request):
         return False
     if node.peers.outages.expects(member, 0.0):
         return True
     indirect = node.peers.indirect
     is_gone = indirect.is_confirmed_gone(member, node.ports.clock.monotonic_ms())
     return not is_gone and bool(indirect.intermediaries(node.view.other_numbers))
-
-
-def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
-    """True if the put must build on the version that its client read, and this replica does not have that yet."""
-    context = request.context
-    if context is None or not needs_version(context):
-        return False
-    try:
-        record = node.storage.records.previous(key).record
-    except StorageError:
-        return False  # No need to read more: the put will read the same record, and fail with this error.
-    return record is None or not descends(record.clock, context.clock)
 
 
 async def _read_own_region(node: NodeContext, put: Put, timeout_ms: int) -> _ReadOutcome:

@@ -13,13 +13,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.store.new_versions import PreparedPut
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record import Context, Record, encode_record
+from quorate.dynamo.versions.record import Context, Record, VersionVector, encode_record
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.common.context import NodeContext
@@ -60,7 +61,16 @@ def needs_read(node: NodeContext, placement: Placement, key: bytes, request: Put
     context = request.context
     if context is not None and (PARTIAL in context.marks or _must_hold_version(node, placement, key, context)):
         return True
-    return is_repeat(request)
+    return is_repeat(request) or (request.read_clock is not None and lacks_versions(node, key, request.read_clock))
+
+
+def lacks_versions(node: NodeContext, key: bytes, clock: VersionVector) -> bool:
+    """True if this replica has not yet received all the writes that `clock` covers."""
+    try:
+        record = node.storage.records.previous(key).record
+    except StorageError:
+        return False  # No need to read more: the put will read the same record, and fail with this error.
+    return not descends({} if record is None else record.clock, clock)
 
 
 def needs_version(context: Context) -> bool:
