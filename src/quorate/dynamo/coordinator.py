@@ -63,7 +63,8 @@ def apply_put(
 ) -> PreparedPut:
     """Turn `request` into the input of `NewVersions.put`, and its output into a reply."""
     seen = request.context
-    refuse_foreign_context(seen, key_hash(key))
+    if seen is not None:
+        refuse_foreign_context(seen, key_hash(key))
     if last_write_wins and seen is not None and found.record is not None:
         seen = Context(join(found.record.clock, seen.clock), seen.time)
     if request.delete:

@@ -151,9 +151,9 @@ def _latest_time(record: Record | None, seen: Context | None) -> int:
     return time
 
 
-def refuse_foreign_context(seen: Context | None, key_hash: int) -> None:
+def refuse_foreign_context(seen: Context, key_hash: int) -> None:
     """Raise `CallerError` if the context `seen` belongs to another key."""
-    if seen is not None and seen.key_hash and seen.key_hash != key_hash:
+    if seen.key_hash and seen.key_hash != key_hash:
         raise CallerError(FOREIGN_CONTEXT_ERROR)
 
 
