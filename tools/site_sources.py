@@ -7,12 +7,13 @@ The pages are written to be read in the repository, so they keep its layout, and
 - Blocks inside list items get the four spaces that Python-Markdown needs.
 - Code in a table loses the backslash that GitHub needs before a `|`.
 
-The navigation is the README's table of pages.
+The navigation is the table in docs/README.md.
 """
 
 from __future__ import annotations
 
 import json
+import posixpath
 import re
 import shutil
 import sys
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
+INDEX = "docs/README.md"
 LINK = re.compile(r"\[([^\]]*)\]\(([^)\s#:]+)\)")
 FENCED_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.MULTILINE | re.DOTALL)
 LIST_ITEM = re.compile(r"^(- |\d\. )(.*\n)((?:\n*  .*\n)+)", re.MULTILINE)
@@ -73,18 +75,18 @@ def write_file(path: Path, content: bytes) -> None:
 
 
 def build_navigation(pages: list[str]) -> list[Any]:
-    """Return the parts of the README's table. A page that the table omits goes to the part of its folder."""
-    table = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Documentation")[2]
+    """Return the parts of the index's table. A page that the table omits goes to the part of its folder."""
+    table = (ROOT / INDEX).read_text(encoding="utf-8")
     parts: dict[str, list[Any]] = {}
-    listed = {"README.md"}
+    listed = {"README.md", INDEX}
     for part, cell in re.findall(r"^\| (\w+) \| (\[.*)", table, re.MULTILINE):
-        links = LINK.findall(cell)
+        links = [(title, posixpath.normpath(f"docs/{page}")) for title, page in LINK.findall(cell)]
         parts[part] = [{title.replace("`", ""): page} for title, page in links]
         listed.update(page for _, page in links)
     for page in pages:
         if page not in listed:
             parts.setdefault(Path(page).parent.name.title() or "Project", []).append(page)
-    return [{"Home": "README.md"}, *({part: entries} for part, entries in parts.items())]
+    return [{"Home": "README.md"}, {"All pages": INDEX}, *({part: entries} for part, entries in parts.items())]
 
 
 def main(site: Path) -> None:

@@ -52,10 +52,9 @@ def test_the_cart_story_example_loses_no_item_and_revives_no_removed_one():
     )
 
 
-def test_the_testing_recipe_and_the_readme_contain_an_exact_copy_of_the_shop_examples_test():
+def test_the_testing_recipe_contains_an_exact_copy_of_the_shop_examples_test():
     test = (SHOP_FOLDER / "test_shop.py").read_text()
     assert code_blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [test]
-    assert test[test.index("@pytest") :] in code_blocks_in("python", ROOT / "README.md")
 
 
 @pytest.fixture(scope="module")

@@ -1,14 +1,11 @@
 """The examples of the README and of docs/start, docs/build and docs/recipes print what the pages show.
 
-They all run on one cluster, page by page. A `console` block is a transcript. A `python` block is a program if a block
-with its output follows. An `sh` block must succeed, and a `shell` block is not run. Contexts, ids and times differ from
-run to run and are masked.
+They all run on one cluster, page by page.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import runpy
 import signal
@@ -24,10 +21,10 @@ import pytest
 from redis.cluster import RedisCluster
 
 from tests.support.processes.cluster import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
-from tests.support.processes.patience import PATIENT_CLIENTS, make_patient
+from tests.support.processes.patience import make_patient
 from tests.support.processes.settled import eventually
 from tests.support.project.documents import DOCS, ROOT, code_blocks, code_blocks_in
-from tests.support.project.programs import require_programs
+from tests.support.project.examples import Terminal, check_page, check_transcript, mask_variable_parts, shell
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -39,15 +36,6 @@ PAGES = [
     page for page in [ROOT / "README.md", *FOR_USERS] if {"console", "python", "sh"} & dict(code_blocks(page)).keys()
 ]
 FULL_MINUTE_S = 60 * 30_000_000
-MASKS = (
-    (r"\bAZ[\w-]{14,}", "CONTEXT"),
-    (r"\b[0-9a-f]{8}-[0-9a-f]+\b", "REQUEST"),
-    (r"\b[0-9a-f]{16}\b", "HASH"),
-    (r"\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
-    (r"\w{3}, \d\d \w{3} \d{4} [\d:]{8} GMT", "DATE"),
-)
-PRELUDE = 'exec 2>&1; redis-cli() { command redis-cli --no-raw "$@"; }\n'
-"""Makes the output of a script look as it does in a terminal."""
 
 
 class QuorateUp(NamedTuple):
@@ -56,6 +44,10 @@ class QuorateUp(NamedTuple):
     base_port: int
     folder: Path
     announcement: str
+
+    @property
+    def terminal(self) -> Terminal:
+        return Terminal(self.base_port, self.folder, Path(sys.executable).parent)
 
 
 @pytest.fixture(scope="module")
@@ -112,80 +104,9 @@ def third_node_down(running: QuorateUp) -> Iterator[None]:
         make_patient([running.base_port + 3])
 
 
-def on_ports_of(text: str, base_port: int) -> str:
-    """`text` with the default ports (7401, 7602, …) moved to those of the cluster under test."""
-    return re.sub(r"\b7([456]0\d)\b", lambda found: str(base_port + int(found[1]) - 400), text)
-
-
-def steps(block: str) -> list[tuple[str, str]]:
-    """The commands of a transcript, each with the output that it shows."""
-    found = re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.MULTILINE)
-    assert "".join(f"$ {command}\n{output}" for command, output in found) == block, "nothing is left out"
-    return found
-
-
-def mask_variable_parts(text: str) -> list[str]:
-    """The lines of `text` that are not blank, without the parts that differ from run to run."""
-    for pattern, mask in MASKS:
-        text = re.sub(pattern, mask, text)
-    text = re.sub("─+", "─", text)
-    return [" ".join(line.split()) for line in text.splitlines() if line.strip()]
-
-
-def shell(running: QuorateUp, script: str) -> str:
-    """Run a script that must succeed, and return its output."""
-    if "redis-cli" in script:
-        require_programs("redis-cli")
-    done = subprocess.run(
-        ["bash", "-c", PRELUDE + script],
-        cwd=running.folder,
-        env={
-            **ENVIRONMENT,
-            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "QUORATE_NODE": f"127.0.0.1:{running.base_port + 1}",
-        },
-        stdout=subprocess.PIPE,
-        timeout=EVENT_TIMEOUT_S,
-        check=False,
-        text=True,
-    )
-    assert done.returncode == 0, done.stdout
-    return done.stdout
-
-
-def check_transcript(running: QuorateUp, block: str) -> None:
-    found = steps(on_ports_of(block, running.base_port))
-    outputs = shell(running, "".join(f"{command}\nprintf '\\036'\n" for command, _ in found)).split("\036")
-    for (command, shown), output in zip(found, outputs[:-1], strict=True):
-        expected, actual = mask_variable_parts(shown), mask_variable_parts(output)
-        if output.startswith("HTTP/"):  # The pages leave out irrelevant headers.
-            headers = mask_variable_parts(output.partition("\n\n")[0])[1:]
-            actual = [line for line in actual if line in expected or line not in headers]
-            expected, actual = sorted(expected), sorted(actual)
-        assert actual == expected, command
-
-
-def check_program(running: QuorateUp, program: str, shown: str) -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", PATIENT_CLIENTS + on_ports_of(program, running.base_port)],
-        capture_output=True, timeout=EVENT_TIMEOUT_S, check=False, text=True, env=ENVIRONMENT,
-    )  # fmt: skip
-    assert done.returncode == 0, done.stderr
-    assert mask_variable_parts(done.stdout) == mask_variable_parts(shown), program
-
-
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_the_examples_print_what_the_pages_show(running: QuorateUp, page: Path) -> None:
-    found = code_blocks(page)
-    for (language, text), following in zip(found, [*found[1:], None], strict=True):
-        if language == "console":
-            check_transcript(running, text)
-        elif language == "python" and following and not following[0]:
-            check_program(running, text, following[1])
-        elif language == "python":
-            assert "print(" not in text, "show the output of this program"
-        elif language == "sh":
-            shell(running, f"set -e\n{text}")
+    check_page(running.terminal, page)
 
 
 @pytest.mark.slow
@@ -194,13 +115,17 @@ def test_the_story_of_how_it_works_runs_as_it_is_told(tmp_path: Path) -> None:
     """It has a cluster of its own, and one shell for all transcripts."""
     (start,) = code_blocks_in("shell", HOW_IT_WORKS)
     with quorate_up(tmp_path, *start.split()[2:]) as running:
-        check_transcript(running, "".join(code_blocks_in("console", HOW_IT_WORKS)))
-        shell(running, "\n".join(["set -e", *code_blocks_in("sh", HOW_IT_WORKS)]))
+        check_transcript(running.terminal, "".join(code_blocks_in("console", HOW_IT_WORKS)))
+        shell(running.terminal, "\n".join(["set -e", *code_blocks_in("sh", HOW_IT_WORKS)]))
 
 
 def test_the_commands_that_a_new_cluster_suggests_work(running: QuorateUp) -> None:
     suggested = re.findall(r"^  (\S+ (?:put|get|-p) .*)$", running.announcement, re.MULTILINE)
-    assert mask_variable_parts(shell(running, "\n".join(["set -e", *suggested]))) == ["CONTEXT", '{"milk": 1}OK']
+    output = shell(running.terminal, "\n".join(["set -e", *suggested]))
+    assert mask_variable_parts(output) == [
+        "CONTEXT",
+        '{"milk": 1}OK',
+    ]
 
 
 def test_the_rate_limiter_recipe_enforces_its_limit_across_minutes_and_while_a_node_is_down(running: QuorateUp) -> None:

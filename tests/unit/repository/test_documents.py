@@ -12,6 +12,7 @@ import click
 import pytest
 
 from quorate.cli.main import cli
+from tests.support.project.documents import code_blocks
 
 ROOT: Final = Path(__file__).parents[3]
 MARKDOWN_PAGES: Final = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
@@ -34,6 +35,15 @@ def test_every_page_is_within_two_clicks_of_the_readme() -> None:
         targets = {(page.parent / link.partition("#")[0]).resolve() for page in reached for link in link_targets(page)}
         reached |= targets & set(MARKDOWN_PAGES)
     assert set(MARKDOWN_PAGES) - reached == set()
+
+
+def test_the_readme_has_no_example_that_the_tests_skip_apart_from_its_two_commands() -> None:
+    """tests/integration/test_user_pages.py runs the other blocks, and CI runs `make test`."""
+    blocks = code_blocks(ROOT / "README.md")
+    (commands,) = [text for language, text in blocks if language not in ("sh", "console", "python", "")]
+    assert re.findall(r"^\w+ \w+", commands, re.MULTILINE) == ["make run", "make test"]
+    assert all("print(" in text for language, text in blocks if language == "python")
+    assert "step test" in (ROOT / ".ci" / "run").read_text().splitlines()
 
 
 def test_pages_that_the_code_names_exist() -> None:
