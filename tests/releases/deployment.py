@@ -45,6 +45,11 @@ class Deployment:
     def running(self) -> list[int]:
         return list(self._process_by_node)
 
+    @property
+    def password(self) -> str | None:
+        """For a cluster without a password, remove it from `environment` before the first start."""
+        return self.environment.get("QUORATE_PASSWORD")
+
     def address(self, node: int) -> str:
         return f"127.0.0.1:{self.port + node}"
 
@@ -99,10 +104,12 @@ class Deployment:
         """Start a node's process, without waiting for it."""
         if release.has_timeout_setting:
             settings += f"\nrequest_timeout_ms = {PATIENT_TIMEOUT_MS}"
+        if self.password:
+            settings = f'password = "{self.password}"\n{settings}'
         configuration = self.path / f"n{node}.toml"
         configuration.touch(0o600)
         configuration.write_text(
-            f'name = "n{node}"\ndata = "{self.data(node)}"\npassword = "{PASSWORD}"\n{settings}\n'
+            f'name = "n{node}"\ndata = "{self.data(node)}"\n{settings}\n'
             f'client_listen = "{self.address(node)}"\npeer_listen = "127.0.0.1:{self.port + 200 + node}"\n'
             f'http_listen = "127.0.0.1:{self.port + 100 + node}"\n'
         )
@@ -162,10 +169,11 @@ class Deployment:
     def hints(self) -> int:
         return hints_document(typed(ClusterDocument, self.ask("KV.STATUS"))).hints
 
-    def redis(self, node: int, user: str | None = None, password: str = PASSWORD) -> redis.Redis:
+    def redis(self, node: int, user: str | None = None, password: str | None = None) -> redis.Redis:
         """A client that never retries, so that each reply is that of one attempt."""
         once = redis.retry.Retry(redis.backoff.NoBackoff(), 0)
         limits = {"socket_timeout": COMMAND_TIMEOUT_S, "socket_connect_timeout": COMMAND_TIMEOUT_S, "retry": once}
+        password = password or self.password
         return redis.Redis("127.0.0.1", self.port + node, username=user, password=password, protocol=2, **limits)
 
     def _spawn(self, node: int, release: Release, *arguments: object) -> subprocess.Popen[bytes]:

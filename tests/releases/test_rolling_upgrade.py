@@ -19,6 +19,7 @@ from tests.foreign.job_queues import PROGRAMS, JobQueue
 from tests.releases.contents import Contents
 from tests.releases.deployment import PASSWORD
 from tests.releases.installed import CURRENT, PREVIOUS
+from tests.releases.old_manual import TutorialCustomer, check_recipes, check_tutorials_test
 from tests.releases.origins import PREVIOUS_LEVEL
 from tests.support.processes.audited_queue import AuditedQueue
 from tests.support.processes.settled import eventually
@@ -112,6 +113,31 @@ def test_a_rolling_upgrade_and_a_rollback_lose_no_data(nodes):
         writers.check(node)
     contents.check(nodes)
     contents.check_changes(nodes)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_previous_releases_tutorial_and_recipes_work_throughout_a_rolling_upgrade(nodes, tmp_path):
+    del nodes.environment["QUORATE_PASSWORD"]
+    nodes.found(PREVIOUS, len(NODES))
+    nodes.run(PREVIOUS, "bucket", "set", "locks", "conflicts=none")
+    with Writers(nodes) as writers, TutorialCustomer(nodes) as customer:
+        for node in NODES:
+            customer.wait_for_purchases()
+            nodes.stop(node)
+            customer.wait_for_purchases()
+            nodes.start(CURRENT, node)
+            writers.wait_for_writes(*NODES)
+            if node == 2:
+                check_recipes(nodes, client=PREVIOUS)
+        nodes.run(CURRENT, "level", "raise", "--yes")
+        check_recipes(nodes, client=PREVIOUS)
+        check_recipes(nodes, client=CURRENT)
+        customer.wait_for_purchases()
+    eventually("the hints are delivered", lambda: not nodes.hints())
+    writers.check(1)
+    customer.check()
+    check_tutorials_test(tmp_path)
 
 
 def test_a_rolling_upgrade_gives_a_redis_cluster_the_safe_defaults(nodes):
