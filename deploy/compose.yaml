@@ -2,6 +2,7 @@
 #
 # For three machines, run one of these services on each, with `network_mode: host` and the addresses of the machines in
 # --peers. Add --workers=auto there. The ports 7400 and 7500 of a container lead to all its workers.
+# The image's health check and the backups use their admin ports, 64400 and 64500, which need not be published.
 #
 # To encrypt the connections of clients, mount a certificate and add --tls-certificate: see docs/operate/tls.md.
 

@@ -9,9 +9,11 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
+from quorate.server.addresses import admin_address
 from tests.support.processes.certificates import Authority
 from tests.support.processes.cluster import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
 from tests.support.processes.forked import Forked, run_forked
+from tests.support.processes.free_ports import ADMIN_PORTS_SHIFT
 from tests.unit.repository.manifests import Container
 
 POD_COUNT = 5
@@ -25,7 +27,7 @@ class Pods:
     def __init__(self, path: Path, stack: ExitStack) -> None:
         self._path, self._stack = path, stack
         # Each pod has room for nine workers.
-        base = free_base_port() - 7400
+        base = free_base_port() + ADMIN_PORTS_SHIFT - 7400
         ports = (7400, 7401, 7500, 7501, 7601)
         self._ports = {(str(pod), str(port)): base + 10 * pod + port for pod in range(POD_COUNT) for port in ports}
         (path / "tls").mkdir()
@@ -49,8 +51,11 @@ class Pods:
         return f"127.0.0.1:{self._ports[str(ordinal), '7500']}"
 
     def passes(self, pod: Any, ordinal: int, probe: str) -> bool:
-        get = pod["spec"]["containers"][0][probe]["httpGet"]
-        url = f"{get['scheme'].lower()}://{self.http_address(ordinal)}{get['path']}"
+        container = pod["spec"]["containers"][0]
+        get = container[probe]["httpGet"]
+        (port,) = [one["containerPort"] for one in container["ports"] if one["name"] == get["port"]]
+        assert admin_address("pod:7500") == f"pod:{port}"
+        url = f"{get['scheme'].lower()}://{admin_address(self.http_address(ordinal))}{get['path']}"
         with suppress(OSError), urllib.request.urlopen(url, timeout=5, context=self._authority.context()):
             return True
         return False

@@ -178,7 +178,7 @@ def test_redis_py_connects_with_tls(cluster: Cluster, authority: Authority) -> N
 
 
 def test_the_containers_health_check_works_with_tls(cluster: Cluster) -> None:
-    check = health_check().replace("127.0.0.1:7500", cluster.members[0].http_address)
+    check = health_check().replace("127.0.0.1:64500", cluster.members[0].http_address)
     assert subprocess.run(["sh", "-c", check], check=False).returncode == 0
     assert subprocess.run(["sh", "-c", check.replace("readyz", "no")], check=False).returncode == 1
 

@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from quorate.base.admission.fair_queue import FairQueue
-from quorate.server.network.client_ports import AcceptedClients, Port
+from quorate.server.network.client_ports import AcceptedClients, Listener, Port
 from tests.support.protocols.fake_store import FakeClock, FakeScheduler
 
 
@@ -22,7 +22,7 @@ def test_a_client_that_gave_up_before_it_was_accepted_is_not_served():
             received.put_nowait(data)
 
     async def serve(listener, queue):
-        port = Port(listener, AcceptedClients("redis", Recorder, 16, None, print), queue)
+        port = Port(Listener("client", listener), AcceptedClients("redis", Recorder, 16, None, print), queue)
         async with asyncio.timeout(20):
             served = {await received.get(), await received.get()}
         port.close()

@@ -105,6 +105,8 @@ _REQUESTS: Final = (
 _CONNECTIONS: Final = (
     ("Connections per node", f"{limits.CLIENT_CONNECTIONS_MAX:,} Redis, {limits.HTTP_CONNECTIONS_MAX:,} HTTP",
      "Fewer with a low limit on open files. A new one displaces the oldest that has not authenticated."),
+    ("Connections to admin ports", f"{limits.ADMIN_CONNECTIONS_MAX} Redis, {limits.ADMIN_CONNECTIONS_MAX} HTTP",
+     "In addition, and by the same rules."),
     ("Idle connection", _time(limits.CLIENT_IDLE_TIMEOUT_MS),
      f"{_time(limits.AUTHENTICATION_TIMEOUT_MS)} before authentication."),
     ("Slowest transfer", f"{_size(limits.COMMAND_PROGRESS_BYTES_MIN)} in {_time(limits.COMMAND_TIMEOUT_MS)}",

@@ -138,19 +138,21 @@ spec:
             # These two ports lead to all workers of the pod.
             - {name: redis, containerPort: 7400}
             - {name: http, containerPort: 7500}
+            # Probes and Prometheus use the admin port, which clients cannot fill.
+            - {name: admin-http, containerPort: 64500}
             - {name: peers, containerPort: 7601}
           # Opening a large store after a crash takes time.
           startupProbe:
-            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: /healthz, port: admin-http, scheme: {{ $scheme }}}
             periodSeconds: 5
             failureThreshold: 120
           livenessProbe:
-            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: /healthz, port: admin-http, scheme: {{ $scheme }}}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: /readyz, port: admin-http, scheme: {{ $scheme }}}
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

@@ -9,7 +9,7 @@ spec:
   selector:
     matchLabels: {{ include "quorate.labels" $ }}
   podMetricsEndpoints:
-    - port: http
+    - port: admin-http
       basicAuth:
         username: {name: {{ .secret }}, key: username}
         password: {name: {{ .secret }}, key: password}

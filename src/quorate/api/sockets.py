@@ -29,6 +29,11 @@ _KEEPALIVE_PROBES: Final = 3
 _NO_LINGERING: Final = struct.pack("ii", 1, 0)
 
 
+def admin_connections_max(connections_max: int) -> int:
+    """Return the limit of a protocol's admin ports. It shrinks with that of its main ports if open files are few."""
+    return max(limits.ADMIN_CONNECTIONS_MIN, min(limits.ADMIN_CONNECTIONS_MAX, connections_max // 8))
+
+
 def is_encrypted(transport: asyncio.BaseTransport) -> bool:
     return transport.get_extra_info("sslcontext") is not None
 

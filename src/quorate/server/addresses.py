@@ -1,13 +1,15 @@
-"""Classifies addresses: whether other machines can reach one, and whether it can be advertised."""
+"""Classifies addresses: whether other machines can reach one, whether it can be advertised, and its admin port."""
 
 from __future__ import annotations
 
 import ipaddress
 
 from quorate.base.errors import CallerError, StartupError
-from quorate.net.address import split_address
+from quorate.net.address import join_address, split_address
 
 LOOPBACK = "127.0.0.1"
+_ADMIN_PORTS = range(61_000, 65_000)
+"""Servers rarely use these ports, and Linux takes those of outgoing connections from below them."""
 
 
 def parse_address(text: str, what: str = "an address") -> tuple[str, int]:
@@ -16,6 +18,12 @@ def parse_address(text: str, what: str = "an address") -> tuple[str, int]:
         return split_address(text)
     except CallerError as error:
         raise StartupError(f"{what}: {error}") from None
+
+
+def admin_address(address: str) -> str:
+    """Return the address of the admin port for a Redis or HTTP port: 64401 for 7401. The highest ports have none."""
+    host, port = parse_address(address)
+    return join_address(host, _ADMIN_PORTS[port % len(_ADMIN_PORTS)]) if port < _ADMIN_PORTS.start else ""
 
 
 def is_loopback(host: str) -> bool:

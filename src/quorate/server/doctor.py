@@ -41,7 +41,7 @@ from quorate.base.limits import MIB
 from quorate.base.options import NodeOptions
 from quorate.metadata.workers import worker_name
 from quorate.net.address import join_address, split_address
-from quorate.server.addresses import is_loopback
+from quorate.server.addresses import admin_address, is_loopback
 from quorate.server.cluster.identity import (
     NAME_DEFAULT,
     addresses_of_new_node,
@@ -211,6 +211,12 @@ def _check_ports(configuration: NodeConfiguration, listen: dict[str, str], worke
             check_addresses_free({what: address})
         except StartupError as error:
             return Finding("ports", "problem" if what in configured else "warning", f"shared_{what}_listen: {error}")
+    shared = (default_shared_addresses(listen) | configured).values()
+    for admin in filter(None, map(admin_address, (listen["client"], listen["http"], *shared))):
+        try:
+            check_addresses_free({"operator": admin})
+        except StartupError as error:
+            return Finding("ports", "warning", f"an admin port will be missing: {error}")
     return Finding(
         "ports", "ok", f"free: {', '.join(listen.values())}" + (f" and {workers - 1} more of each" * (workers > 1))
     )

@@ -21,6 +21,9 @@ from typing import BinaryIO
 PORTS_PER_BLOCK = 300
 BASE_PORTS = range(11_000, 31_000, PORTS_PER_BLOCK)
 """The ports lie below the kernel's range for outgoing connections."""
+ADMIN_PORTS_SHIFT = 50
+"""A test that needs its nodes' admin ports adds this to its base port. Ports that are 4,000 apart imply the same admin
+port, so other tests' nodes, at the start of each hundred, could otherwise take them."""
 BLOCKS_MAX = 4
 """The most blocks for one process. The limit leaves enough for several test runs at a time."""
 

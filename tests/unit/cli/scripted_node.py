@@ -20,7 +20,7 @@ Script = Callable[[list[bytes]], bytes]
 
 class ScriptedNode:
     """Answers each command with the script's reply. An empty reply closes the connection. The reply to an operator's
-    call needs only the fields that matter."""
+    call needs only the fields that matter. The PING with which a link begins is neither scripted nor recorded."""
 
     def __init__(self, script: Script) -> None:
         self._script = script
@@ -29,6 +29,7 @@ class ScriptedNode:
         self._listener = socket.create_server(("127.0.0.1", port), reuse_port=True)
         self.address = f"127.0.0.1:{port}"
         self.commands: list[list[bytes]] = []
+        self.ping_reply = b"+PONG\r\n"
         self.last_words = b""
         """The node closes the connection after it has answered this command."""
         self._thread = threading.Thread(target=self._serve, daemon=True)
@@ -59,6 +60,9 @@ class ScriptedNode:
         while data := connection.recv(65536):
             reader.feed(data)
             while (command := reader.gets()) is not False:
+                if command == [b"PING"]:
+                    connection.sendall(self.ping_reply)
+                    continue
                 self.commands.append(command)
                 reply = self._script(command)
                 if not reply:

@@ -41,6 +41,7 @@ from quorate.api.resp.server import RespServer
 from quorate.api.sockets import (
     SocketlessTransport,
     Timeouts,
+    admin_connections_max,
     enlarge_receive_buffer,
     is_encrypted,
     lacks_certificate,
@@ -90,6 +91,7 @@ class HttpConnection(web.RequestHandler):
         """The body of the latest request that aiohttp has parsed, until that request is answered."""
         self.host: Host | None = None
         """Set if the client has connected to the shared address of a host with workers."""
+        self.is_on_admin_port = False
         self.user_counts = UserCounts()
         """The counts of the user of the latest authenticated request."""
         self.head_bytes = 0
@@ -457,6 +459,7 @@ class ServerState:
         self.now_ms = clock.monotonic_ms()  # Monotonic time at the last check for overdue connections.
         self.clients: dict[HttpConnection, None] = {}  # All connections, oldest first.
         self._unauthenticated: dict[HttpConnection, None] = {}  # Connections without an authenticated request yet.
+        self._on_admin_ports: dict[HttpConnection, None] = {}
         self.memory = memory or ClientMemory(clock)
         self.queue = queue or FairQueue(clock, scheduler, store.pressure.capacity())
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
@@ -482,24 +485,33 @@ class ServerState:
 
     def admit(self, connection: HttpConnection) -> bool:
         """Register a new connection, or return False. At the limit, the oldest unauthenticated connection is closed to
-        make room."""
+        make room. The admin ports have a limit of their own, and neither side evicts connections of the other."""
         if self.closing:
             return False
-        if len(self.clients) >= self._connections_max:
+        is_admin = connection.is_on_admin_port
+        if self._is_full(is_admin):
             self.queue.note_connection_limit()
-            if not self._unauthenticated:
+            oldest = next((one for one in self._unauthenticated if one.is_on_admin_port == is_admin), None)
+            if oldest is None:
                 return False
-            oldest = next(iter(self._unauthenticated))
             self.forget(oldest)
             oldest.abort()
             self.store.count("strangers_dropped")
         self.clients[connection] = self._unauthenticated[connection] = None
+        if is_admin:
+            self._on_admin_ports[connection] = None
         connection.login = self.logins.initial
         return True
+
+    def _is_full(self, is_admin_port: bool) -> bool:
+        if is_admin_port:
+            return len(self._on_admin_ports) >= admin_connections_max(self._connections_max)
+        return len(self.clients) - len(self._on_admin_ports) >= self._connections_max
 
     def forget(self, connection: HttpConnection) -> None:
         """Unregister a connection that has closed."""
         self._unauthenticated.pop(connection, None)
+        self._on_admin_ports.pop(connection, None)
         if connection in self.clients:
             del self.clients[connection]
             if not self.clients:

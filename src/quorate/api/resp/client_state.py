@@ -36,6 +36,7 @@ class ClientState:
         self.server = server
         self.address = ""
         self.host: SharedAddress | None = None  # Set if the client has connected to a host's shared address.
+        self.main_port = 0  # If the client has connected to an admin port, the port that it belongs to.
         self.name = b""
         self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
         self.login: Login | None = None

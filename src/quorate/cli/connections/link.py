@@ -4,6 +4,9 @@ These commands use the Python client's connection and errors, not its routing: f
 forwarded request, and `--node` must mean exactly that node. If it names several, the first that responds is used.
 
 If a command has a time limit, requests that the node certainly did not execute are retried until that limit.
+
+If a node's port is full or slow to answer, the link tries its admin port, and then waits for the main port after all.
+The main port comes first, because an older node, a load balancer or a firewall may offer no other.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import wraps
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
@@ -40,11 +44,16 @@ from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import HTTP_PORT_ERROR, AttemptFailure, FailureKind, encode, failure_of_error
 from quorate.interface.calls.call import AdminCall, R
-from quorate.server.addresses import parse_address
+from quorate.server.addresses import admin_address, parse_address
 from quorate.server.directory.json_files import reason
 
 NODE_DEFAULT = "127.0.0.1:7401"
 CONNECT_TIMEOUT_S = 5.0
+_PROMPT_S = 0.25
+"""How long a main port may take for each step of a new connection, before the link tries the admin port."""
+_ADMIN_TIMEOUT_S = 2.0
+_crowded_addresses: set[str] = set()
+"""The addresses that this process has reached through their admin port. Further links go there first."""
 REPLY_TIMEOUT_S = REQUEST_TIMEOUT_MAX_MS / 1000 + 5.0
 """How long to wait for a reply. It exceeds every deadline of a node, so it only expires if the node hangs."""
 
@@ -169,16 +178,13 @@ class Link:
             CONNECT_TIMEOUT_S if self._retry_window_ms is None else min(CONNECT_TIMEOUT_S, self._retry_window_ms / 1000)
         )
         try:
-            connected = socket.create_connection(self._addresses[address], timeout_s)
-            # On macOS, this call fails if the connection was already reset.
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connection = _open_past_crowd(address, min(timeout_s, self._reply_timeout_s)) or _open(address, timeout_s)
         except OSError as error:
             from quorate.cli.connections.missing_node import explain_missing_node  # noqa: PLC0415 - needed only on failure
 
-            raise Unavailable(
-                f"no node answers at {address} ({reason(error)}). {explain_missing_node(address)}"
-            ) from None
-        connection = self._connection = Connection(wrap_in_tls(connected, self._addresses[address][0], address))
+            advice = explain_missing_node(address, is_ignored=isinstance(error, TimeoutError))
+            raise Unavailable(f"no node answers at {address} ({reason(error)}). {advice}") from None
+        self._connection = connection
         if self._password:
             self._ask(connection, ("AUTH", *login_arguments(self._password)))
         if len(self._addresses) > 1:
@@ -221,6 +227,58 @@ class Link:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _open(address: str, timeout_s: float) -> Connection:
+    """Raises `OSError` if no connection can be made, and the errors of `wrap_in_tls`."""
+    host, port = parse_address(address)
+    connected = socket.create_connection((host, port), timeout_s)
+    # On macOS, this call fails if the connection was already reset.
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return Connection(wrap_in_tls(connected, host, address))
+
+
+def _open_past_crowd(address: str, timeout_s: float) -> Connection | None:
+    """Return a connection to `address` if it answers promptly, or else to its admin port, or else None.
+
+    Raises `ConnectionRefusedError` or `CallerError` for a fault of the main port that no crowd can cause.
+    """
+    admin = admin_address(address)
+    if not admin:
+        return None
+    if address not in _crowded_addresses:
+        connection = _open_if_reply(address, min(_PROMPT_S, timeout_s / 4), b"PING", _is_reply_to_admitted_client)
+        if connection is not None:
+            return connection
+    _crowded_addresses.discard(address)
+    with suppress(ConnectionRefusedError, CallerError):
+        port = parse_address(address)[1]
+        connection = _open_if_reply(
+            admin, min(_ADMIN_TIMEOUT_S, timeout_s / 2), b"KV.MAINPORT", lambda one: one == port
+        )
+        if connection is not None:
+            _crowded_addresses.add(address)
+            return connection
+    return None
+
+
+def _open_if_reply(address: str, timeout_s: float, command: bytes, accepts: Callable[[Any], bool]) -> Connection | None:
+    """Return a new connection if `accepts` its reply to `command`. Each step may take `timeout_s`."""
+    try:
+        connection = _open(address, timeout_s)
+    except ConnectionRefusedError:
+        raise
+    except (OSError, Unavailable):
+        return None
+    if accepts(connection.exchange(encode(command), timeout_s * 1000)):
+        return connection
+    connection.socket.close()
+    return None
+
+
+def _is_reply_to_admitted_client(reply: Any) -> bool:
+    """True unless the connection has failed, or the node has refused it with an error."""
+    return str(reply).startswith("NOAUTH ") if isinstance(reply, Exception) else not isinstance(reply, AttemptFailure)
 
 
 class RelayedMember(Member, frozen=True):

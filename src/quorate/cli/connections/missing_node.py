@@ -20,7 +20,8 @@ _PROBE_TIMEOUT_S: Final = 0.5
 _RESPONSE_BYTES_MAX: Final = 16 * 1024
 
 
-def explain_missing_node(address: str) -> str:
+def explain_missing_node(address: str, is_ignored: bool) -> str:
+    """`is_ignored` is true if the attempt to connect has timed out, and was not refused."""
     host = parse_address(address)[0]
     port = parse_address(http_default(address))[1]
     health_address = join_address(LOOPBACK if is_this_machine(host) else host, port)
@@ -32,6 +33,11 @@ def explain_missing_node(address: str) -> str:
         )
     if state:
         return f"The node at {health_address} is running, but reports: {state}"
+    if is_ignored:
+        return (
+            f"The node at {health_address} is running, so it is overloaded, or a firewall blocks its client port. Open "
+            "its admin port too, or run the command on its host"
+        )
     return f"The node at {health_address} is running, so its client port has another address. Name that with --node"
 
 

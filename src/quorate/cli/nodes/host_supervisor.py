@@ -53,7 +53,7 @@ def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: 
         if host.worker_path(1) == directory.path:
             directory.close()  # The first worker needs this lock, and then keeps other processes out.
         prepare_forks()
-        return asyncio.run(HostSupervisor(host, Gateway(host.shared_addresses, tls)).run())
+        return asyncio.run(HostSupervisor(host, Gateway(host.shared_addresses, host.with_admin_port, tls)).run())
 
 
 class HostSupervisor(Supervisor):

@@ -121,7 +121,7 @@ def _parse_workers(text: str) -> int | str:
 )  # fmt: skip
 @click.option("--attached", is_flag=True, hidden=True, help="Stop when stdin ends; report peers on stdout.")
 @click.option("--supervised", is_flag=True, hidden=True, help="The parent answers what clients ask of local nodes.")
-@click.option("--host-link", type=(int, int), hidden=True, help="Run as a worker, with these sockets to its host.")
+@click.option("--host-link", type=(int, int, int), hidden=True, help="Run as a worker, with these sockets to its host.")
 @click.option("--added", is_flag=True, hidden=True, help="Join the cluster of the host's other workers.")
 @click.option("--json", "as_json", is_flag=True, hidden=True, help="Events are JSON anyway.")
 def start_command(
@@ -129,7 +129,7 @@ def start_command(
     attached: bool,
     supervised: bool,
     as_json: bool,
-    host_link: tuple[int, int] | None = None,
+    host_link: tuple[int, int, int] | None = None,
     added: bool = False,
     **flags: Any,
 ) -> int:
@@ -176,7 +176,7 @@ def _run_node_or_host(
     flags: dict[str, Any],
     attached: bool,
     supervised: bool,
-    host_link: tuple[int, int] | None,
+    host_link: tuple[int, int, int] | None,
 ) -> int:
     if host_link is not None or not has_workers(configuration):
         # These imports are late, so that a configuration error is reported without loading RocksDB.

@@ -23,8 +23,9 @@ from quorate.api.http.problems import Problem
 from quorate.api.http.routes import HEALTH
 from quorate.api.http_server import HttpServer
 from quorate.interface.store import Store
+from quorate.server.network.admin_ports import bind_admin_ports, for_admin_port
 from quorate.server.network.certificates import CHECK_INTERVAL_MS, ClientTls
-from quorate.server.network.client_ports import AcceptedClients, Port, bind
+from quorate.server.network.client_ports import AcceptedClients, Listener, Port, bind
 
 CONNECTIONS_MAX: Final = 64
 """The limit of HTTP connections. It is low, because only health probes connect to a waiting node."""
@@ -100,13 +101,15 @@ def health_server(tls: ClientTls | None, lacking: Callable[[], str]) -> Iterator
 async def serve_health_checks(
     address: str, tls: ClientTls | None, doing: Callable[[], str], shared_address: str = ""
 ) -> AsyncIterator[None]:
-    """Serve health checks on the HTTP port `address`, and any shared one, while the block runs. Raises `StartupError`.
+    """Serve health checks on the HTTP port `address`, any shared one, and their admin ports, while the block runs.
 
-    `doing` returns the end of the sentence "This node is …".
+    `doing` returns the end of the sentence "This node is …". Raises `StartupError`.
     """
     with health_server(tls, lambda: f"this node is {doing()}") as http, ExitStack() as stack:
-        for each in filter(None, (address, shared_address)):
-            listener = stack.enter_context(bind(each, "HTTP client"))
-            port = Port(listener, AcceptedClients("http", http, CONNECTIONS_MAX, tls, http.store.count), http.queue)
+        main = [("http", each) for each in (address, shared_address) if each]
+        listeners = [Listener(kind, stack.enter_context(bind(each, "HTTP client"))) for kind, each in main]
+        for listener in listeners + bind_admin_ports(stack, main, ()):
+            connect = for_admin_port(http) if listener.admin_of else http
+            port = Port(listener, AcceptedClients("http", connect, CONNECTIONS_MAX, tls, http.store.count), http.queue)
             stack.callback(port.close)
         yield

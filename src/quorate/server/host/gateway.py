@@ -6,6 +6,8 @@ client's bytes, so requests cost nothing extra, and TLS ends in the worker.
 If no worker is ready, the unready ones get the connections, because operators need them most then. If none serves at
 all, the Redis port refuses connections, so that clients try another host, and the supervisor answers health checks.
 
+Connections to the shared ports' admin ports have a queue of their own to each worker, which a crowd cannot fill.
+
 `SO_REUSEPORT` would need no supervisor. But the kernel keeps choosing a worker that hangs, and resets the queued
 connections of one that stops. Here those go to another worker.
 """
@@ -25,42 +27,66 @@ from quorate.base.admission.backlog import Backlog
 from quorate.base.limits import HOST_OPEN_WAIT_S, WORKER_SCRAPE_TIMEOUT_S
 from quorate.interface.reports.server_figures import HostAsk, WorkerReport
 from quorate.net.address import split_address
+from quorate.server.addresses import admin_address
 from quorate.server.cluster.waiting_health import CONNECTIONS_MAX, health_server
 from quorate.server.host.channel import Channel, Heartbeat, HostHealth, LateClient, Notice
 from quorate.server.host.client_queue import limit_clients, put_client, take_clients
 from quorate.server.host.health import WorkerHealth, judge_host
 from quorate.server.host.ledger import HostLedger
 from quorate.server.host.shared_port import SharedPort
+from quorate.server.network.admin_ports import for_admin_port
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.client_ports import LISTEN_BACKLOG, AcceptedClients
 from quorate.server.network.intake import call_later
+
+
+class _PortName(NamedTuple):
+    kind: str
+    is_admin: bool
+
+
+class _Queue:
+    """The socket pair that carries accepted connections to one worker."""
+
+    def __init__(self) -> None:
+        # The supervisor keeps the worker's end too, to take back the clients of a failed worker.
+        self.own_end, self.worker_end = socket.socketpair()
+        self.own_end.setblocking(False)
+        self.worker_end.setblocking(False)
+
+    def close(self) -> None:
+        self.own_end.close()
+        self.worker_end.close()
 
 
 class _Link(NamedTuple):
     """The sockets to one worker's process."""
 
     channel: Channel
-    queue: socket.socket
     worker_channel: socket.socket
-    worker_queue: socket.socket
-    """The worker's end of `queue`, from which the supervisor takes back the clients of a failed worker."""
+    queue: _Queue
+    admin_queue: _Queue
 
 
 class Gateway:
-    """Serves the shared `addresses`, which may have a `client` and an `http` one, while `serving` runs."""
+    """Serves the shared `addresses`, which may have a `client` and an `http` one, while `serving` runs.
 
-    def __init__(self, addresses: Mapping[str, str], tls: ClientTls | None) -> None:
+    It also serves the admin ports of those that are in `with_admin_port`.
+    """
+
+    def __init__(self, addresses: Mapping[str, str], with_admin_port: Mapping[str, str], tls: ClientTls | None) -> None:
         self.workers: dict[str, WorkerHealth] = {}
         """The workers that should run, by name."""
         port = split_address(addresses["client"])[1] if "client" in addresses else 0
         self.ledger = HostLedger(port, SystemClock(), call_later)
         self.on_progress: list[Callable[[], None]] = []
         """Called when a starting worker serves or is ready, before the host is judged. It may add `workers`."""
-        self._addresses = addresses
+        self._addresses = {_PortName(kind, False): address for kind, address in addresses.items()}
+        self._addresses |= {_PortName(kind, True): admin_address(main) for kind, main in with_admin_port.items()}
         self._tls = tls
         self._links: dict[str, _Link] = {}
-        self._ports: dict[str, SharedPort] = {}
-        self._dealt = dict.fromkeys(addresses, 0)
+        self._ports: dict[_PortName, SharedPort] = {}
+        self._dealt = dict.fromkeys(self._addresses, 0)
         """How many connections each port has handed over."""
         self._receivers: list[_Link] = []
         """The workers that get new connections."""
@@ -69,15 +95,19 @@ class Gateway:
         self._serving_s = 0
         self._is_stopping = False
         self._health_checks: AcceptedClients
+        self._admin_health_checks: AcceptedClients
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
         with (
             health_server(self._tls, lambda: self._health.unready or "connect again to reach a worker") as http,
             closing(AcceptedClients("http", http, CONNECTIONS_MAX, self._tls, http.store.count)) as self._health_checks,
+            closing(
+                AcceptedClients("http", for_admin_port(http), CONNECTIONS_MAX, self._tls, http.store.count)
+            ) as self._admin_health_checks,
         ):
-            for kind, address in self._addresses.items():
-                self._ports[kind] = SharedPort(address, partial(self._hand_over, kind))
+            for name, address in self._addresses.items():
+                self._ports[name] = SharedPort(address, partial(self._hand_over, name))
             try:
                 yield
             finally:
@@ -85,16 +115,13 @@ class Gateway:
                 for port in self._ports.values():
                     port.close()
 
-    async def connect(self, name: str) -> tuple[int, int]:
+    async def connect(self, name: str) -> tuple[int, int, int]:
         """Create the sockets for a new process of a worker. Returns the descriptors that it must inherit."""
         ours, worker_channel = socket.socketpair()
-        queue, worker_queue = socket.socketpair()
-        queue.setblocking(False)
-        worker_queue.setblocking(False)
         channel = Channel(partial(self._on_notice, name), self._scrape_workers)
         await asyncio.get_running_loop().connect_accepted_socket(lambda: channel, ours)
-        self._links[name] = _Link(channel, queue, worker_channel, worker_queue)
-        return worker_channel.fileno(), worker_queue.fileno()
+        link = self._links[name] = _Link(channel, worker_channel, _Queue(), _Queue())
+        return worker_channel.fileno(), link.queue.worker_end.fileno(), link.admin_queue.worker_end.fileno()
 
     def disconnect(self, name: str) -> None:
         """Close the sockets of a worker whose process has ended, and give its queued clients to the others."""
@@ -125,10 +152,11 @@ class Gateway:
             self._on_state(name, notice)
 
     def _resize_backlogs(self, length: int) -> None:
-        for port in self._ports.values():
-            port.limit_backlog(length)
+        for name, port in self._ports.items():
+            if not name.is_admin:
+                port.limit_backlog(length)
         for link in self._links.values():
-            limit_clients(link.queue, length // len(self._links))
+            limit_clients(link.queue.own_end, length // len(self._links))
 
     def _on_state(self, name: str, notice: Notice) -> None:
         worker = self.workers[name]
@@ -153,31 +181,34 @@ class Gateway:
         self._receivers = [] if self._is_stopping else [self._links[worker.name] for worker in best]
         health = HostHealth("this host is stopping") if self._is_stopping else judge_host(list(self.workers.values()))
         self._open_ports(is_ready=not health.unready)
-        health = next((HostHealth(port.fault) for port in self._ports.values() if port.fault), health)
+        faults = [port.fault for name, port in self._ports.items() if port.fault and not name.is_admin]
+        health = HostHealth(faults[0]) if faults else health
         if health != self._health:
             self._health = health
             for worker in serving:
                 self._links[worker.name].channel.send(health)
         for link in self._links.values():
             if link not in self._receivers:
-                for kind, client in take_clients(link.worker_queue):
-                    self._ports[kind].dispatch(client)
+                for is_admin, queue in (False, link.queue), (True, link.admin_queue):
+                    for kind, client in take_clients(queue.worker_end):
+                        self._ports[_PortName(kind, is_admin)].dispatch(client)
 
     def _open_ports(self, is_ready: bool) -> None:
-        for kind, port in self._ports.items():
+        for (kind, _), port in self._ports.items():
             if kind == "client" and not self._receivers:
                 port.close()
             # Wait a little for the other workers, or the first one would get all clients that are reconnecting.
             elif kind == "http" or is_ready or self._serving_s >= HOST_OPEN_WAIT_S:
                 port.open()
 
-    def _hand_over(self, kind: str, client: socket.socket) -> bool:
-        if not self._receivers and kind == "http":
-            self._health_checks.serve(client)
+    def _hand_over(self, port: _PortName, client: socket.socket) -> bool:
+        if not self._receivers and port.kind == "http":
+            (self._admin_health_checks if port.is_admin else self._health_checks).serve(client)
             return True
         for _ in self._receivers:
-            self._dealt[kind] += 1
-            if put_client(self._receivers[self._dealt[kind] % len(self._receivers)].queue, kind, client):
+            self._dealt[port] += 1
+            link = self._receivers[self._dealt[port] % len(self._receivers)]
+            if put_client((link.admin_queue if port.is_admin else link.queue).own_end, port.kind, client):
                 return True
         return False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, closing
 from typing import Final
 
@@ -28,6 +28,9 @@ from quorate.server.network.intake import Intake
 
 _HEARTBEAT_MS: Final = 1_000.0
 
+HostLink = tuple[int, int, int]
+"""The descriptors from `Gateway.connect`: the channel, the queue of the main ports, and that of the admin ports."""
+
 
 class WorkerLink:
     """Connects `node` to its supervisor. Implements `interface.host.Host`."""
@@ -42,25 +45,25 @@ class WorkerLink:
         self._reporter = WorkerReporter(resp)
 
     @asynccontextmanager
-    async def serving(self, descriptors: tuple[int, int], ports: Mapping[str, AcceptedClients]) -> AsyncIterator[None]:
-        """Serve the host's clients while the block runs. `descriptors` are those from `Gateway.connect`."""
+    async def serving(
+        self, descriptors: HostLink, ports: Mapping[str, AcceptedClients], admin_ports: Mapping[str, AcceptedClients]
+    ) -> AsyncIterator[None]:
+        """Serve the host's clients while the block runs."""
         loop = asyncio.get_running_loop()
         # Use copies, because a node that has rebuilt its store serves again in the same process.
-        channel, queue = [socket.socket(fileno=os.dup(descriptor)) for descriptor in descriptors]
-
-        def take() -> tuple[AcceptedClients, socket.socket] | None:
-            return next(((ports[kind], client) for kind, client in take_clients(queue)), None)
-
+        channel, queue, admin_queue = [socket.socket(fileno=os.dup(descriptor)) for descriptor in descriptors]
         await loop.connect_accepted_socket(lambda: self._channel, channel)
-        with queue, closing(self._channel):
-            intake = Intake(
-                queue, take, self._node.load.queue, lambda lateness: self._channel.send(LateClient(lateness))
-            )
+        with queue, admin_queue, closing(self._channel):
+            intakes = [
+                self._open_intake(queue, ports, lambda lateness: self._channel.send(LateClient(lateness))),
+                self._open_intake(admin_queue, admin_ports, lambda _: None),
+            ]
             self._node.ports.tasks.add("heartbeat", self._send_heartbeat, 0)
             try:
                 yield
             finally:
-                intake.close()
+                for intake in intakes:
+                    intake.close()
                 self._channel.send(self._reporter.answer(HostAsk(0, HostRequest())))  # The host keeps these counts.
                 self._channel.send(Stopping())
                 self._address.close()
@@ -85,6 +88,14 @@ class WorkerLink:
     async def scrape(self, with_usage: bool) -> tuple[str, bytes] | None:
         text = await self._channel.ask_for_metrics(with_usage, 2 * WORKER_SCRAPE_TIMEOUT_S)
         return None if text is None else (CONTENT_TYPE, text.encode())
+
+    def _open_intake(
+        self, queue: socket.socket, ports: Mapping[str, AcceptedClients], on_late_client: Callable[[float], None]
+    ) -> Intake:
+        def take() -> tuple[AcceptedClients, socket.socket] | None:
+            return next(((ports[kind], client) for kind, client in take_clients(queue)), None)
+
+        return Intake(queue, take, self._node.load.queue, on_late_client)
 
     def _send_heartbeat(self) -> float:
         node = self._node

@@ -11,7 +11,7 @@ import logging
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from quorate._platform import command_that_shows_listener
 from quorate.adapters.transport.sockets import listen_on
@@ -54,13 +54,23 @@ _TLS_FLUSH_WAIT_S: Final = 0.1
 log = logging.getLogger("quorate.server")
 
 
+class Listener(NamedTuple):
+    """A socket on which a node listens for clients."""
+
+    kind: str
+    """`client` or `http`."""
+    socket: socket.socket
+    admin_of: str = ""
+    """For an admin port, the address of its main port (`admin_ports`)."""
+
+
 class AcceptedClients:
     """Serves accepted connections, with or without TLS. At most `backlog` of them can be in their handshake."""
 
     def __init__(
         self,
         kind: Literal["redis", "http"],
-        make_protocol: Callable[[], asyncio.Protocol],
+        make_protocol: Callable[[], Any],
         backlog: int,
         tls: ClientTls | None,
         count: Callable[[str], None],
@@ -93,13 +103,15 @@ class AcceptedClients:
 class Port:
     """Passes the clients that connect to `listener` to `clients`, as fast as `queue` allows, until `close`."""
 
-    def __init__(self, listener: socket.socket, clients: AcceptedClients, queue: FairQueue) -> None:
-        self._listener = listener
+    def __init__(self, listener: Listener, clients: AcceptedClients, queue: FairQueue) -> None:
+        self._listener = listener.socket
         self._clients = clients
-        listener.setblocking(False)
-        listener.listen(clients.backlog)
-        self._backlog = Backlog(clients.backlog, listener.listen, call_later)
-        self._intake = Intake(listener, self._accept, queue, self._backlog.on_late_client)
+        self._listener.setblocking(False)
+        self._listener.listen(clients.backlog)
+        self._backlog = Backlog(clients.backlog, self._listener.listen, call_later)
+        if listener.admin_of:  # Operators wait longer than the crowd, so their backlog stays whole.
+            self._backlog.length_min = clients.backlog
+        self._intake = Intake(self._listener, self._accept, queue, self._backlog.on_late_client)
 
     def close(self) -> None:
         """Stop accepting clients, and close those that are still in their handshake. Safe to call twice."""

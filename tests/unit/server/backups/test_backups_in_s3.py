@@ -255,7 +255,7 @@ def test_leftovers_that_cannot_be_deleted_do_not_block_a_backup(store, nodes, tm
 
 def test_backup_commands_exit_with_code_1_if_the_node_or_the_s3_service_is_unreachable(monkeypatch):
     monkeypatch.setattr(ObjectStore, "sizes", Mock(side_effect=Unavailable("no answer")))
-    monkeypatch.setattr("quorate.cli.connections.missing_node.explain_missing_node", str)
+    monkeypatch.setattr("quorate.cli.connections.missing_node.explain_missing_node", Mock(return_value=""))
     assert run(["backup", "verify", "s3://bucket"]) == 1
     with held_port() as port:
         assert run(["backup", "s3://bucket", "--node", f"127.0.0.1:{port}"]) == 1

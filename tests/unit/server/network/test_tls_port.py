@@ -21,7 +21,7 @@ from quorate.base.limits import MIB, TLS_STRANGER_BYTES
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.network import intake, tls_port
 from quorate.server.network.certificates import read_certificate
-from quorate.server.network.client_ports import NO_TLS_ERRORS_BY_PROTOCOL, AcceptedClients, Port
+from quorate.server.network.client_ports import NO_TLS_ERRORS_BY_PROTOCOL, AcceptedClients, Listener, Port
 from tests.support.processes.certificates import Authority
 from tests.support.protocols.fake_store import FakeClock, FakeScheduler
 
@@ -82,7 +82,7 @@ class EchoPort:
             certificate = SimpleNamespace(context=self._server_context)
             tls = self.settings = SimpleNamespace(certificate=certificate, optional=False)
             clients = AcceptedClients("redis", self._make_echo, 2, tls, lambda event: self.event_counts.update([event]))
-            self.port = Port(self.listener, clients, FairQueue(FakeClock(), FakeScheduler(), None))
+            self.port = Port(Listener("client", self.listener), clients, FairQueue(FakeClock(), FakeScheduler(), None))
             try:
                 async with asyncio.timeout(EVENT_TIMEOUT_S):
                     await work

@@ -208,7 +208,25 @@ def _check_same_database(arguments: list[bytes], database: int) -> None:
         raise CallerError("a transaction cannot change the database; send SELECT before MULTI")
 
 
+def kv_main_port(connection: RespConnection, arguments: list[bytes]) -> None:
+    """KV.MAINPORT returns the port that this admin port belongs to, or 0 on a main port.
+
+    Two main ports can imply the same admin port. So the command line checks this before it sends a password.
+    """
+    connection.reply(replies.integer(connection.state.main_port))
+
+
 BEFORE_AUTHENTICATION: list[Command] = [
+    Command(
+        "kv.mainport",
+        kv_main_port,
+        1,
+        1,
+        "The port that this admin port belongs to",
+        CONNECTION,
+        group="kv",
+        need=Need.NOTHING,
+    ),
     Command(
         "hello",
         hello,

@@ -21,6 +21,7 @@ class Client(ReplyOwner):
         self.stranger = True
         """True until the client has run a command while authenticated. At the connection limit, the oldest such client
         is evicted."""
+        self.is_on_admin_port = False
 
     @property
     def open(self) -> bool:

@@ -1,6 +1,7 @@
 """Decides which new connections a node admits.
 
-At the limit, the oldest unauthenticated connection makes room, so idle strangers cannot lock out real clients.
+At the limit, the oldest unauthenticated connection makes room, so idle strangers cannot lock out real clients. The
+admin ports have a limit of their own, and neither side evicts connections of the other.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from quorate.api.resp.traffic.client import Client
+from quorate.api.sockets import admin_connections_max
 from quorate.base.admission.fair_queue import FairQueue
 from quorate.base.measures import ListenerStatistics
 
@@ -29,6 +31,7 @@ class ConnectionLimit:
         self._count = count
         self._queue = queue
         self._unauthenticated: dict[int, Client] = {}
+        self._on_admin_ports: dict[int, Client] = {}
         self.ignores_new_clients = False  # If True, new clients wait unanswered until the node has stopped.
         self.holds_new_clients = False  # If True, their input is only buffered (`client_pause`).
         self.is_closed = False
@@ -38,21 +41,29 @@ class ConnectionLimit:
         """Register a new connection, or return False."""
         if self.is_closed:
             return False
-        if len(self._connections) >= self.connections_max:
+        is_admin = connection.is_on_admin_port
+        if self._is_full(is_admin):
             self._queue.note_connection_limit()
-            if not self._unauthenticated:
+            oldest = next((one for one in self._unauthenticated.values() if one.is_on_admin_port == is_admin), None)
+            if oldest is None:
                 self._statistics.connections_rejected += 1
                 return False
-            oldest = next(iter(self._unauthenticated.values()))
             self.forget(oldest)
             oldest.flow.abort()
             self._count("strangers_dropped")
         self._connections[connection.number] = connection
+        if is_admin:
+            self._on_admin_ports[connection.number] = connection
         connection.flow.ignores_input = self.ignores_new_clients
         if self.holds_new_clients:
             connection.flow.hold_input()
         self.mark_unauthenticated(connection)
         return True
+
+    def _is_full(self, is_admin_port: bool) -> bool:
+        if is_admin_port:
+            return len(self._on_admin_ports) >= admin_connections_max(self.connections_max)
+        return len(self._connections) - len(self._on_admin_ports) >= self.connections_max
 
     def mark_unauthenticated(self, connection: Client) -> None:
         """Mark a connection as unauthenticated, which makes it a candidate for eviction."""
@@ -67,6 +78,7 @@ class ConnectionLimit:
     def forget(self, connection: Client) -> None:
         """Unregister a connection that has closed."""
         self._unauthenticated.pop(connection.number, None)
+        self._on_admin_ports.pop(connection.number, None)
         self._connections.pop(connection.number, None)
         if not self._connections:
             for listener in self.on_empty:
