@@ -73,6 +73,8 @@ DOCUMENT_BY_COMMAND: dict[bytes, dict[str, Any]] = {
         "blocked": [f"{DOWN_NODES[0]} has to confirm ring version 42, and cannot be reached"],
     },
     b"KV.STALENESS": {"n": 3, "r": 2, "w": 2, "ready": True},
+    b"KV.UNDO": {"undo": []},
+    b"KV.ECHOED": {"tables": {}},
     b"KV.MEMBERS": {"ring_version": 42, "members": MEMBERS, "departed": [], "candidates": []},
     b"KV.RING": {"cluster_id": SAMPLE_ID, "version": 42, "members": MEMBERS,
                  "owners": [1 + n % NODES for n in range(1_024)]},
@@ -134,8 +136,7 @@ def test_the_workers_of_a_host_share_a_line(show: Callable[..., str], monkeypatc
 def test_status_shows_problems_first(show: Callable[..., str]) -> None:
     status = show("status")
     before, _, table = status.partition("─")
-    assert "quorate-17, quorate-23 are unreachable: no connection" in before
-    assert "quorate-0 sees quorate-17, quorate-23 as down: connection lost" in before
+    assert "quorate-17, quorate-23 do not answer any node" in before
     assert "warning: " in before
     assert f"`quorate leave {DOWN_NODES[0]} --stopped --node {NODE_NAMES[0]}:7401`" in before, (
         "a command is whole, with full names"
