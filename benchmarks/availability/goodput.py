@@ -2,14 +2,21 @@
 
     python -m benchmarks.availability.goodput --workload set --load 3 --timeout-ms 250 --cores 0.3
     python -m benchmarks.availability.goodput --workload counters --bucket as-redis --workers 2 --tls --patient --kill
+    python -m benchmarks.availability.goodput --workload mget,scan --load 10 --operators
     python -m benchmarks.availability.goodput --stores quorate,redis,etcd --baseline OLD/bin/python \\
         --capacity-max 400 --plot goodput.png
 
-The capacity is the best rate of up to 256 clients that wait for each reply. Requests then arrive at random times, at a
-multiple of that rate. A client that times out closes its connection, and retries once. After an error, it keeps the
-connection, and retries within 50 ms. Goodput counts the requests that succeed within the timeout of either attempt. It
-is a share of that at capacity, for each second and for each second of the servers' processor time. Only the latter
-means much on a busy machine.
+The capacity is the best rate of up to 256 clients that wait for each reply, in six rounds. Requests then arrive at
+random times, at a multiple of that rate. If a peak or a round after the peaks is faster, the results use its rate.
+
+A client that times out closes its connection, and retries once. After an error, it keeps the connection, and retries
+within 50 ms. Goodput counts the requests that succeed within the timeout of either attempt. It is a share of that at
+capacity, for each second and for each second of the servers' processor time. Only the latter means much on a busy
+machine.
+
+With --operators, each peak goes on while 100 probes, `quorate status` and a backup run. The aims are that each probe
+passes within 1 s, `status` ends within 2 s, the backup succeeds, and HAProxy removes no host. HAProxy uses the file in
+`deploy/`, and carries a quarter of the Redis connections.
 
 The load is half of the capacity before and after a peak. Service is full again once 95% of the requests succeed at
 their first attempt within 250 ms, or within the timeout if that is shorter.
@@ -21,7 +28,8 @@ one server. For mget, etcd reads a range. Scripts and the job queue always use a
 The exit code is 1 if Quorate breaks a guarantee: each counter lies between its acknowledged and its possible
 increments, no job is lost or repeated, no leader is deposed and no process ends without a fault, no host is replaced
 (which needs --spare to be possible), and no process grows by over 256 MiB. It is 3 if Quorate only misses an aim: a
-goodput of 0.8 from twice the capacity, and full service within 2 s. Other stores and the baseline do not affect it.
+goodput of 0.8 from twice the capacity, and full service within 2 s. A load that the generator could not offer counts as
+a miss. Other stores and the baseline do not affect the exit code.
 """
 
 from __future__ import annotations
@@ -40,8 +48,9 @@ from typing import Any
 from benchmarks.availability.peak import report
 from benchmarks.availability.peak.cores import CORES_MIN, Cores
 from benchmarks.availability.peak.crowd import Crowd, build_generator
+from benchmarks.availability.peak.operators import Operators
 from benchmarks.availability.peak.patient import USERS
-from benchmarks.availability.peak.point import Peak, Point, Rates, measure_capacity, measure_peak
+from benchmarks.availability.peak.point import Peak, Point, Rates, against_best_rate, measure_capacity, measure_peak
 from benchmarks.availability.peak.servers import Layout, Quorate, Servers, start_etcd, start_redis
 from benchmarks.availability.peak.workloads import ALL_STORES, WORKLOADS, prepare
 from benchmarks.other_stores.stores import INSTALL_FOLDER, install
@@ -69,6 +78,7 @@ def parse_options() -> argparse.Namespace:
     add("--connections", type=int, default=10_000, help="most connections, and requests in flight")
     add("--one-user", action="store_true", help="log the crowd in as one user, except for DynamoDB")
     add("--patient", action="store_true", help="add a job queue, an import and light reads that never time out")
+    add("--operators", action="store_true", help="add probes, `status`, a backup and HAProxy to each peak")
     add("--kill", action="store_true", help="kill the host that leads most groups, and restart it, in each peak")
     add = parser.add_argument_group("servers").add_argument
     add("--bucket", choices=("siblings", "lww", "none", "as-redis"), default="siblings", help="kind of bucket")
@@ -93,6 +103,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("none of these stores supports these workloads")
     if options.spare and options.kill:
         parser.error("a spare would rightly replace the killed host: choose --spare or --kill")
+    if options.operators and options.kill:
+        parser.error("HAProxy would rightly remove the killed host: choose --operators or --kill")
     if options.cores is not None and options.cores < CORES_MIN:
         parser.error(f"--cores must be at least {CORES_MIN}")
     numbers = [*options.load, *options.timeout_ms, options.connections, options.workers]
@@ -141,11 +153,15 @@ def measure_stores(options: argparse.Namespace) -> Iterator[tuple[str, Point]]:
             if not (names := [name for name in options.workload if kind in WORKLOADS[name].stores]):
                 continue
             with closing(Cores()) as cores, ExitStack() as stack:
-                servers = start_servers(store, options, Path(tempfile.mkdtemp(dir=folder)), stack, cores)
+                own_folder = Path(tempfile.mkdtemp(dir=folder))
+                servers = start_servers(store, options, own_folder, stack, cores)
+                operators = None
+                if options.operators and store == "quorate" and isinstance(servers, Quorate):
+                    operators = Operators(servers, own_folder, stack)
                 user = "crowd" if options.one_user and kind == "quorate" else ""
                 for name in names:
                     crowd = Crowd(generator, servers, name, options.connections, user)
-                    yield from ((store, point) for point in measure_workload(crowd, options, cores))
+                    yield from ((store, point) for point in measure_workload(crowd, options, cores, operators))
 
 
 def start_servers(store: str, options: argparse.Namespace, folder: Path, stack: ExitStack, cores: Cores) -> Servers:
@@ -162,7 +178,9 @@ def start_servers(store: str, options: argparse.Namespace, folder: Path, stack: 
     return servers
 
 
-def measure_workload(crowd: Crowd, options: argparse.Namespace, cores: Cores) -> Iterator[Point]:
+def measure_workload(
+    crowd: Crowd, options: argparse.Namespace, cores: Cores, operators: Operators | None
+) -> list[Point]:
     cores.limit(crowd.servers.pids(), None)
     prepare(crowd.servers, crowd.name)
     capacity = fit_capacity(crowd, options, cores)
@@ -172,15 +190,20 @@ def measure_workload(crowd: Crowd, options: argparse.Namespace, cores: Cores) ->
     )
     if capacity.generator_cores > 0.8 * len(cores.of_generator):
         say("  NOTE the generator may have limited this capacity. Lower it with --cores or --capacity-max")
+    points = []
     for timeout_ms, load in itertools.product(options.timeout_ms, options.load):
-        peak = Peak(load, timeout_ms, options.seconds, options.recovery_max, options.patient, options.kill)
-        yield measure_peak(crowd, capacity, peak)
+        peak = Peak(load, timeout_ms, options.seconds, options.recovery_max, options.patient, options.kill, operators)
+        points.append(measure_peak(crowd, capacity, peak))
+    points = against_best_rate(points, capacity, measure_capacity(crowd, options.seconds / 3, rounds=1))
+    if points[0].capacity != capacity:
+        say(f"  A later round was faster. The results use {points[0].capacity.answered_per_s:,.0f} a second")
+    return points
 
 
 def fit_capacity(crowd: Crowd, options: argparse.Namespace, cores: Cores) -> Rates:
     """Set the servers' quota, and return their capacity with it."""
     cores.limit(crowd.servers.pids(), options.cores)
-    capacity = measure_capacity(crowd, options.seconds / 2)
+    capacity = measure_capacity(crowd, options.seconds / 3)
     wanted = options.capacity_max
     if not wanted or capacity.answered_per_s < (1 + FIT_TOLERANCE) * wanted:
         return capacity
@@ -189,7 +212,7 @@ def fit_capacity(crowd: Crowd, options: argparse.Namespace, cores: Cores) -> Rat
     for _ in range(3):
         quota = low_cores + (high_cores - low_cores) * (wanted - low_rate) / (high_rate - low_rate)
         cores.limit(crowd.servers.pids(), max(CORES_MIN, quota))
-        capacity = measure_capacity(crowd, options.seconds / 2)
+        capacity = measure_capacity(crowd, options.seconds / 3)
         if abs(capacity.answered_per_s - wanted) <= FIT_TOLERANCE * wanted:
             break
         if quota <= CORES_MIN and capacity.answered_per_s > wanted:

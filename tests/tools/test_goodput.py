@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 from benchmarks.availability.peak.crowd import Tick
-from benchmarks.availability.peak.point import average, compare_status, find_recovery_s
+from benchmarks.availability.peak.point import Point, against_best_rate, average, compare_status, find_recovery_s
+from benchmarks.availability.peak.report import missed_aims
 from benchmarks.availability.peak.workloads import Counters, Workload
 
 ROOT = Path(__file__).parents[2]
@@ -24,6 +25,26 @@ def status(takeovers=0, member="a"):
 def test_requests_that_were_not_sent_do_not_count_as_offered():
     rates = average([tick(number, late=30, crowded=20, answered=10) for number in range(11)])
     assert (rates.sent_per_s, rates.answered_per_s, rates.answered_per_cpu_s) == (500, 100, 200)
+
+
+def rates_of(**counts):
+    return average([tick(number, **counts) for number in range(11)])
+
+
+def point_of(**counts):
+    return Point("Quorate", "mget", 4, 1_000, rates_of(answered=10), rates_of(**counts), {}, 0, 5, [])
+
+
+@pytest.mark.parametrize(("later_round", "goodputs"), [(5, [0.5, 1]), (40, [0.25, 0.5])])
+def test_the_capacity_is_the_best_rate_of_any_round_or_peak(later_round, goodputs):
+    points = [point_of(answered=10), point_of(answered=20)]
+    points = against_best_rate(points, rates_of(answered=10), rates_of(answered=later_round))
+    assert [point.goodput for point in points] == pytest.approx(goodputs)
+
+
+def test_a_load_that_the_generator_could_not_offer_meets_no_aim():
+    assert not missed_aims(point_of(answered=10))
+    assert missed_aims(point_of(answered=10, late=50))
 
 
 @pytest.mark.parametrize(

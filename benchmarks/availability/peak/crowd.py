@@ -96,10 +96,11 @@ class Crowd:
         if workload.protocol == "python":
             assert isinstance(servers, Quorate)
             self._command = [servers.python, "-P", str(HERE / "python_crowd.py")]
+        is_http = workload.protocol in ("http", "dynamodb")
         self._settings = {
             "store": servers.store,
             "workload": name,
-            "addresses": servers.http_addresses if workload.protocol in ("http", "dynamodb") else servers.addresses,
+            "addresses": servers.http_addresses if is_http else servers.addresses + servers.proxy_addresses,
             "keys": workload.keys,
             "connections": connections,
             "certificate": servers.certificate,

@@ -5,10 +5,11 @@ from __future__ import annotations
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from benchmarks.availability.peak.crowd import TICKS_PER_S, Crowd, Run, Tick
+from benchmarks.availability.peak.operators import Operators, Visit
 from benchmarks.availability.peak.patient import PatientClients
 from benchmarks.availability.peak.servers import HOSTS, WAIT_S, Quorate, Servers
 
@@ -18,6 +19,7 @@ FULL_SERVICE_SHARE = 0.95
 GROWTH_MIB_MAX = 256
 CLIENTS_MIN, CLIENTS_MAX = 32, 256
 CAPACITY_TIMEOUT_MS = 10_000
+CAPACITY_ROUNDS = 3
 
 
 class Rates(NamedTuple):
@@ -41,6 +43,7 @@ class Peak(NamedTuple):
     recovery_s_max: float
     has_patient_clients: bool
     kills_host: bool
+    operators: Operators | None = None
 
 
 @dataclass
@@ -62,6 +65,8 @@ class Point:
     grown_mib: int = 0
     patient: dict[str, dict[str, Any]] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
+    operators_summary: str = ""
+    operators_misses: list[str] = field(default_factory=list)
 
     @property
     def offered(self) -> float:
@@ -95,19 +100,26 @@ def average(ticks: list[Tick]) -> Rates:
     )
 
 
-def measure_capacity(crowd: Crowd, seconds: float) -> Rates:
-    """Return the best rate of clients that wait for each reply. Cheap requests need many, to fill the batches."""
+def best_of(*rounds: Rates) -> Rates:
+    return max(rounds, key=lambda rates: rates.answered_per_s)
+
+
+def measure_capacity(crowd: Crowd, seconds: float, rounds: int = CAPACITY_ROUNDS) -> Rates:
+    """Return the best rate of clients that wait for each reply. Cheap requests need many, to fill the batches.
+
+    Cold caches and other work only ever lower a round's rate, and a capacity that is too low flatters the goodput.
+    """
 
     def measure(clients: int) -> Rates:
         with crowd.run(CAPACITY_TIMEOUT_MS, clients) as run:
             for _ in range(round(WAIT_S)):  # The first requests may wait for elections.
                 if sum(tick.answered for tick in run.wait(0.5)) >= clients / 4:
-                    return average(run.wait(seconds))
+                    return best_of(*[average(run.wait(seconds)) for _ in range(rounds)])
         raise SystemExit(f"{crowd.servers.title} does not serve {crowd.name}: {count_failures(run.ticks)}")
 
     few = measure(CLIENTS_MIN)
     many = measure(min(CLIENTS_MAX, max(CLIENTS_MIN, round(few.answered_per_s / 20))))
-    return max(few, many, key=lambda rates: rates.answered_per_s)
+    return best_of(few, many)
 
 
 def count_failures(ticks: list[Tick]) -> dict[str, int]:
@@ -149,6 +161,7 @@ def measure_peak(crowd: Crowd, capacity: Rates, peak: Peak) -> Point:
         measured = (
             run.wait(peak.seconds) if victim is None else wait_through_restart(run, servers, victim, peak.seconds)
         )
+        visit = wait_through_visit(run, peak.operators) if peak.operators else Visit("", [])
         recovery_s = wait_for_recovery(run, min(CALM_LOAD, peak.load) * capacity.answered_per_s, peak.recovery_s_max)
     answered = [tick.answered for tick in run.ticks]
     point = Point(
@@ -158,6 +171,8 @@ def measure_peak(crowd: Crowd, capacity: Rates, peak: Peak) -> Point:
         recovery_s_max=peak.recovery_s_max,
         answered_each_s=[sum(answered[at : at + TICKS_PER_S]) for at in range(0, len(answered) - 9, TICKS_PER_S)],
         grown_mib=max(size - before_mib.get(pid, max(before_mib.values())) for pid, size in run.largest_mib.items()),
+        operators_summary=visit.summary,
+        operators_misses=visit.misses,
     )
     if patient:
         point.violations += patient.stop()
@@ -199,6 +214,21 @@ def wait_through_restart(run: Run, servers: Servers, host: int, seconds: float) 
             raise SystemExit(f"the killed host was not ready again within {WAIT_S:.0f} s of the peak")
     run.wait(seconds)
     return run.ticks[first:]
+
+
+def wait_through_visit(run: Run, operators: Operators) -> Visit:
+    """Keep up the peak until the operators have finished."""
+    with ThreadPoolExecutor(1) as thread:  # The ticks must be read on time.
+        visit = thread.submit(operators.visit)
+        while not visit.done():
+            run.wait(0.1)
+    return visit.result()
+
+
+def against_best_rate(points: list[Point], *rounds: Rates) -> list[Point]:
+    """Give all points the best rate of any round or peak as their capacity, so that no goodput exceeds 1."""
+    capacity = best_of(*rounds, *[point.peak for point in points])
+    return [replace(point, capacity=capacity) for point in points]
 
 
 def wait_for_recovery(run: Run, rate: float, seconds_max: float) -> float | None:

@@ -18,7 +18,9 @@ UNSENT_SHARE_MAX = 0.05
 
 
 def missed_aims(point: Point) -> list[str]:
-    missed = []
+    missed = [*point.operators_misses]
+    if shortfall := describe_shortfall(point):
+        missed.append(shortfall)
     if point.load >= AIMED_LOAD_MIN and point.goodput < GOODPUT_MIN:
         missed.append(f"goodput {point.goodput:.2f} (aim: at least {GOODPUT_MIN})")
     if point.recovery_s is None or point.recovery_s > RECOVERY_S_MAX:
@@ -56,6 +58,8 @@ def say_point(point: Point) -> None:
     for name, client in point.patient.items():
         errors = format_counts(client["errors"])
         say(f"    patient {name}: {client['per_s']:.1f} a second, worst {client['worst_ms']:.0f} ms, errors: {errors}")
+    if point.operators_summary:
+        say(f"    operators: {point.operators_summary}")
     if shortfall := describe_shortfall(point):
         say(f"    NOTE {shortfall}")
     for violation in point.violations:
@@ -72,10 +76,11 @@ def say_summary(points: list[Point]) -> None:
         [
             *(one.store, one.workload, f"{one.capacity.answered_per_s:,.0f}", str(one.timeout_ms), f"{one.load:g}"),
             *(f"{one.offered:.1f}", f"{one.goodput:.2f}", f"{one.goodput_per_cpu:.2f}", format_recovery(one)),
+            "too slow" if describe_shortfall(one) else "kept up",
         ]
         for one in points
     ]
-    say_table([*headings, "recovery, s"], rows)
+    say_table([*headings, "recovery, s", "generator"], rows)
 
 
 def write_points(path: Path, command: list[str], points: list[Point]) -> None:

@@ -49,6 +49,8 @@ class Servers:
         self.title = title
         self.addresses = addresses
         self.http_addresses = addresses
+        self.proxy_addresses: list[str] = []
+        """Further addresses for Redis clients."""
         self.certificate: str | None = None
         self._pids = pids
         self._cpu_s: dict[int, float] = {}
@@ -159,7 +161,7 @@ class Quorate(Servers):
         environment = {**os.environ, "QUORATE_NEW_PASSWORD": PASSWORD}
         done = subprocess.run(command, capture_output=True, check=False, env=environment)
         if done.returncode:
-            raise SystemExit(f"`quorate {words[0]}` failed: {done.stderr.decode()}")
+            raise SystemExit(f"`quorate {words[0]}` failed: {(done.stderr or done.stdout).decode()}")
 
     def wait_until_healthy(self) -> dict[str, Any]:
         """Return the cluster's status once every member reports that it is up and connected."""
