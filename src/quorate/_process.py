@@ -1,15 +1,41 @@
-"""Tunes the current process: its garbage collector, its memory allocator and its standard output."""
+"""Tunes the garbage collector, memory allocator and standard output of this process, and starts Python children."""
 
 from __future__ import annotations
 
 import gc
 import os
 import sys
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from multiprocessing.process import BaseProcess
 
 _GC_THRESHOLDS: Final = (50_000, 50, 100)
 """High thresholds for the garbage collector: reference counting frees almost everything, and cycles are rare."""
 _REUSED_BUFFER_BYTES_MAX: Final = 1024 * 1024
+
+
+def python_command(module: str, *arguments: str) -> list[str]:
+    """Return the command that runs `module` in a child. Without `-P`, a file such as `queue.py` in the current folder
+    would replace Python's own module."""
+    return [sys.executable, "-P", "-m", module, *arguments]
+
+
+def quorate_command(*arguments: str) -> list[str]:
+    return python_command("quorate.cli.main", *arguments)
+
+
+def start_child(process: BaseProcess) -> None:
+    """Start a process of `multiprocessing`, which takes no `-P`, so that it imports nothing from the current folder."""
+    before = os.environ.get("PYTHONSAFEPATH")
+    os.environ["PYTHONSAFEPATH"] = "1"
+    try:
+        process.start()
+    finally:
+        if before is None:
+            del os.environ["PYTHONSAFEPATH"]
+        else:
+            os.environ["PYTHONSAFEPATH"] = before
 
 
 def settle_garbage_collector() -> None:

@@ -12,7 +12,6 @@ import os
 import secrets
 import socket
 import subprocess
-import sys
 import tempfile
 import threading
 from collections.abc import Generator, Iterable
@@ -25,6 +24,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from quorate._process import python_command
 from quorate.base.errors import CallerError, QuorateError, StartupError, Unavailable
 from quorate.client import asynchronous, synchronous
 from quorate.client.isolation import ISOLATION
@@ -93,7 +93,7 @@ class _Cluster:
         environment = {k: v for k, v in os.environ.items() if not k.startswith("QUORATE_") or k == "QUORATE_PURE"}
         with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "quorate.cli.nodes.attached_cluster", msgspec.json.encode(first)],
+                python_command("quorate.cli.nodes.attached_cluster", msgspec.json.encode(first).decode()),
                 stdin=theirs.fileno(),
                 stdout=self._log,
                 stderr=self._log,

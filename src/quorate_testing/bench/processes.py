@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 import uvloop
 
 from quorate._platform import start_method
+from quorate._process import start_child
 from quorate.base.errors import QuorateError
 from quorate.client.asynchronous import connect
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -104,7 +105,7 @@ class _LoadProcess:
         context: Any = multiprocessing.get_context(start_method() if cluster.tls is None else "fork")
         self.pipe, theirs = context.Pipe()
         self.process = context.Process(target=serve, args=(self.pipe, theirs, cluster, load, checked))
-        self.process.start()
+        start_child(self.process)
         theirs.close()
 
     def begin(self, phase: str) -> None:

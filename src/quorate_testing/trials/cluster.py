@@ -10,12 +10,12 @@ import asyncio
 import os
 import shutil
 import signal
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from quorate._process import python_command
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
@@ -30,7 +30,7 @@ NODES: Final = 5
 REPLICAS: Final = 3
 PARTITIONS: Final = 64
 """The number of partitions. It is small, because a full repair visits every one of them."""
-NODE_COMMAND: Final = (sys.executable, "-m", "quorate_testing.trials.node")
+NODE_COMMAND: Final = tuple(python_command("quorate_testing.trials.node"))
 BASE_PORTS: Final = range(10_200, 31_000, 300)
 """Possible base ports. All lie below the range that the kernel uses for outgoing connections."""
 

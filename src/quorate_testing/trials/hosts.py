@@ -19,13 +19,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from quorate._process import quorate_command
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate_testing.processes import LaunchError
 from quorate_testing.trials.namespaces import Namespaces
 
 RECOVERY_S: Final = 300.0
 _POLL_S: Final = 0.2
-_QUORATE: Final = (sys.executable, "-m", "quorate.cli.main")
+_QUORATE: Final = tuple(quorate_command())
 
 
 class Host:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -20,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from quorate._process import quorate_command
 from quorate.base.errors import Unavailable
 from quorate_testing.processes import WAIT_S
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
@@ -251,7 +251,7 @@ class TransactionTrial:
         """Run a `quorate` command, and return (exit code, stdout, stderr)."""
         cluster = self._cluster
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "quorate.cli.main", *arguments, "--node", self._rng.choice(cluster.addresses())),
+            *quorate_command(*arguments, "--node", self._rng.choice(cluster.addresses())),
             env={**os.environ, "QUORATE_PASSWORD": cluster.password},
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,

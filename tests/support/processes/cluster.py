@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol
 
+from quorate._process import quorate_command
 from quorate.base.errors import StartupError
 from quorate.base.members import Member
 from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
@@ -30,7 +31,7 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 EVENT_TIMEOUT_S = processes.WAIT_S
 PATIENT_TIMEOUT_MS = 10_000
 _COMMANDS_THAT_ANNOUNCE_LOSSES = ("bucket set", "bucket load", "bucket rollback", "restore", "maxmemory")
-QUORATE = [sys.executable, "-m", "quorate.cli.main"]
+QUORATE = quorate_command()
 ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith("QUORATE_") or name == "QUORATE_PURE"
 }

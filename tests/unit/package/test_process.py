@@ -1,9 +1,15 @@
-"""The settings that a node applies to its own process."""
+"""The settings that a node applies to its own process, and how it starts children."""
 
 from __future__ import annotations
 
+import multiprocessing
 import subprocess
 import sys
+
+import pytest
+
+from quorate._process import python_command, start_child
+from tests.support.project.source_tree import ROOT
 
 ALLOCATOR_SCRIPT = """
 import ctypes, sys
@@ -34,3 +40,20 @@ def count_fresh_mappings(argument: str) -> int:
 
 def test_tls_sized_buffers_need_no_new_memory_mapping_once_the_allocator_is_tuned() -> None:
     assert (count_fresh_mappings("as it is"), count_fresh_mappings("settled")) == (1, 0)
+
+
+@pytest.mark.extended
+def test_children_import_nothing_from_the_current_folder(tmp_path, monkeypatch) -> None:
+    for module in ("json", "pickle", "signal"):
+        (tmp_path / f"{module}.py").write_text("raise SystemExit(9)\n")
+    monkeypatch.chdir(tmp_path)
+    subprocess.run(python_command("json.tool"), input=b"1", capture_output=True, check=True)
+    child = multiprocessing.get_context("spawn").Process(target=int)
+    start_child(child)
+    child.join()
+    assert child.exitcode == 0
+
+
+def test_only_one_module_builds_the_commands_of_children() -> None:
+    files = (ROOT / "src").rglob("*.py")
+    assert [file.name for file in files if 'sys.executable, "-' in file.read_text()] == ["_process.py"]

@@ -23,6 +23,7 @@ from typing import Final
 
 from rocksdict import Rdict
 
+from quorate._process import python_command
 from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, options_for, purge_options
 from quorate.adapters.storage.snapshot import SETTINGS_FILE_NAME, Snapshot
@@ -83,7 +84,7 @@ def _copy_files(database: Path, copy: Path) -> None:
 
 def _prune_and_check(copy: Path) -> str:
     """Remove the tables that the copy does not need. Return why the copy is unusable, or an empty string."""
-    command = [sys.executable, "-m", __name__, str(copy)]
+    command = python_command(__name__, str(copy))
     # In a container or a systemd service, the node's own directory may be the only writable place.
     environment = {**os.environ, "TMPDIR": str(copy.parent)}
     done = subprocess.run(command, capture_output=True, timeout=CHECK_TIMEOUT_S, check=False, env=environment)

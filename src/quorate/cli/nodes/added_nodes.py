@@ -7,11 +7,11 @@ so that the next `quorate up` resumes it too.
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from quorate._process import quorate_command
 from quorate.base.errors import StartupError
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
@@ -77,6 +77,4 @@ class AddedNodes:
         for kind, address in self._addresses(number).items():
             options += [f"--{kind}-listen", address]
         restart = f"{program_name()} start {' '.join(map(quote_shell_word, options))}"
-        return NodeSpec(
-            name, [sys.executable, "-m", "quorate.cli.main", "start", *options, "--attached"], data, restart
-        )
+        return NodeSpec(name, quorate_command("start", *options, "--attached"), data, restart)

@@ -19,6 +19,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 from quorate._platform import start_method
+from quorate._process import start_child
 
 if TYPE_CHECKING:
     from multiprocessing.process import BaseProcess
@@ -77,7 +78,7 @@ class ForkedNode:
         process = context.Process(
             target=_run_node_in_child, args=(arguments, theirs, descriptors, environment or {}), daemon=True
         )
-        process.start()
+        start_child(process)
         for end in theirs:
             end.close()
         return cls(process, [await asyncio.open_connection(sock=end) for end in ours])

@@ -14,13 +14,13 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import sys
 from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
 
+from quorate._process import quorate_command
 from quorate.base.errors import StartupError
 from quorate.base.limits import WORKERS_MAX
 from quorate.base.members import Member
@@ -87,7 +87,7 @@ class LocalCluster(msgspec.Struct, frozen=True):
     def start_command(self, member: Member) -> list[str]:
         data, cluster = str(self.data_path(member)), str(self.cluster_path)
         options = ["--name", member.name, "--data", data, "--cluster", cluster, "--attached"]
-        return [sys.executable, "-m", "quorate.cli.main", "start", *options]
+        return quorate_command("start", *options)
 
     def restart_command(self, member: Member) -> str:
         """Return the shell command that restarts one node, even if its directory is lost."""

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -29,6 +28,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from quorate._process import quorate_command
 from quorate.base.errors import StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.limits import WORKERS_MAX
@@ -164,7 +164,7 @@ class WorkerHost:
 
     def spec(self, index: int, link: tuple[int, ...] = ()) -> NodeSpec:
         """Describe the next process of a worker. `link` has the descriptors of its sockets to the supervisor."""
-        command = [sys.executable, "-m", "quorate.cli.main", "start", *self.options(index), "--attached"]
+        command = quorate_command("start", *self.options(index), "--attached")
         command += ["--host-link", *map(str, link)] if link else []
         return NodeSpec(worker_name(self.name, index), command, self.worker_path(index), descriptors=link)
 

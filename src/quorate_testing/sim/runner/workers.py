@@ -21,6 +21,7 @@ from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, wait
 from typing import Generic, TypeVar, cast
 
+from quorate._process import start_child
 from quorate.base.errors import QuorateError
 
 TASKS_AHEAD_PER_JOB = 3
@@ -44,7 +45,7 @@ class _Worker:
         context = multiprocessing.get_context("spawn")
         self.connection, theirs = context.Pipe()
         self.process = context.Process(target=_serve, args=(theirs, function), daemon=True)
-        self.process.start()
+        start_child(self.process)
         theirs.close()
         self.ticket: tuple[int, int] | None = None
         """Identifies the current task as (number of the `results` call, index of the task). None if idle."""

@@ -11,13 +11,13 @@ import logging
 import os
 import shutil
 import subprocess
-import sys
 import threading
 from functools import partial
 from typing import Final
 
 import msgspec
 
+from quorate._process import python_command
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.adapters.runtime.threads import in_thread
 from quorate.adapters.storage.history.log_reader import archived_logs
@@ -99,9 +99,7 @@ class Shipping:
         self._may_have_spool = True
         self._reported_ms = self._node.ports.clock.monotonic_ms()
         try:
-            process = subprocess.Popen(
-                [sys.executable, "-m", shipper.__name__], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-            )
+            process = subprocess.Popen(python_command(shipper.__name__), stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         except OSError as error:
             self._set_problem(f"its shipper cannot be started: {error}")
             return
