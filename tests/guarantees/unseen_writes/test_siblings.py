@@ -256,3 +256,13 @@ def test_at_the_last_releases_level_only_an_empty_bucket_changes_without_the_opt
     assert isinstance(cluster.call(cluster.first, "KV.BUCKET b conflicts=lww"), Exception)
     cluster.call(cluster.first, "KV.BUCKET b conflicts=lww drop_siblings=true")
     assert conflicts_at(cluster, 1) == "lww"
+
+
+def test_at_the_last_releases_level_an_empty_bucket_changes_while_another_ones_hints_are_delivered() -> None:
+    cluster = RedisCluster(level=LEVEL_0_16)
+    cluster.isolate(cluster.second)
+    cluster.call(cluster.first, "SET b:k 0")
+    cluster.world.run(3_000)
+    cluster.heal(introduced=True)
+    assert any(cluster.hints().values())
+    assert not isinstance(cluster.call(cluster.first, "KV.BUCKET empty conflicts=lww"), Exception)

@@ -292,7 +292,9 @@ class BucketChanges(Component):
         while True:
             version = self._view.version
             found = await survey_emptiness(self._node, self._scanner, bucket)
-            suffices = found.empty is not None or self._view.metadata.ring.transition is None
+            # Below level 16, a plan cannot keep siblings, so it is no substitute for knowing that there are none.
+            can_convert = self._view.ring.transition is None and self._view.metadata.level >= LEVEL_0_17
+            suffices = found.empty is not None or can_convert
             if (suffices and not self._blocking_members(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found
             await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else RESURVEY_DELAY_MS)
@@ -432,7 +434,7 @@ def _metadata_after(
             return with_buckets(present, table)
     refuses_siblings = present.buckets.properties(bucket).conflicts == "siblings" and not drops_siblings
     if refuses_siblings and not found.empty and not _is_new_table(present, bucket):
-        present.require_level(LEVEL_0_17, "without --drop-siblings, changing conflicts of a bucket with keys")
+        present.require_level(LEVEL_0_17, "without --drop-siblings, changing conflicts of a bucket that may have keys")
     return begin_conversion(present, table, bucket, refuses_siblings and present.level >= LEVEL_0_17)
 
 
