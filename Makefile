@@ -20,7 +20,7 @@
 #   make wheel     build packages in dist/: one compiled for this platform, one for all, and the client
 #   make release-wheels  the same on Linux, with the manylinux tag that PyPI requires
 #   make bench     measure a running cluster
-#   make headline  measure the README's figures beside other stores and the last release (as root; ARGS=--help)
+#   make headline  measure the README's figures beside other stores (as root; ARGS=--help)
 #   make instructions  fail if a request needs over 5% more instructions than in 0.13.0 (ARGS=--last: the last release)
 #   make sim       simulate 2,000 clusters with faults (`make sim-quick`: 100 short ones)
 #   make trials    inject faults into real processes

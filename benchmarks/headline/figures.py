@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import NamedTuple
+
+BEGIN, END = "<!-- Written by `make headline`. -->", "<!-- End of `make headline`. -->"
 
 
 class Row(NamedTuple):
@@ -24,6 +27,13 @@ def format_tables(rows: Sequence[Row]) -> str:
         line = _format_line(row.title, *map(_format_cell, row.cells_by_store.values()))
         lines_by_stores.setdefault(stores, head).append(line)
     return "\n\n".join("\n".join(lines) for lines in lines_by_stores.values())
+
+
+def replace_figures(page: Path, markdown: str) -> None:
+    """Replace the text between the page's markers."""
+    before, rest = page.read_text().split(BEGIN)
+    _, after = rest.split(END)
+    page.write_text(f"{before}{BEGIN}\n\n{markdown}\n\n{END}{after}")
 
 
 def _format_line(*cells: str) -> str:

@@ -16,8 +16,8 @@ It refuses to run uncompiled. It checks that the cores are quiet before and afte
 work during one. Use an optimised Python, such as Debian's: in a fresh clone, run
 `make headline PYTHON=/usr/bin/python3`.
 
-The results go to build/headline after each part. In tables.md, the first table is for the README, and the others are
-for docs/internals/performance.md.
+The results go to build/headline after each part. A run of all parts also writes them into README.md and
+docs/internals/performance.md.
 """
 
 from __future__ import annotations
@@ -27,15 +27,17 @@ import json
 import os
 import signal
 import sys
+import textwrap
 from pathlib import Path
 
 from benchmarks.headline import conditions
 from benchmarks.headline.conditions import Conditions
-from benchmarks.headline.figures import Row, format_tables
+from benchmarks.headline.figures import Row, format_tables, replace_figures
 from benchmarks.headline.parts import FULL, PARTS, SMOKE, Run, install_peers
 from benchmarks.shared.local_nodes import say
 from quorate._compiled import COMPILED
 
+PERFORMANCE_PAGE = Path("docs", "internals", "performance.md")
 SMOKE_WARNING = "**A smoke test, without checks. These numbers are not measurements: do not publish them.**"
 
 
@@ -83,12 +85,27 @@ def measure_parts(run: Run, names: list[str], recorded: Conditions) -> None:
         if not is_smoke:
             conditions.wait_for_quiet_cores()
         save_results(run.folder, rows, recorded, is_smoke)
+    if not is_smoke and set(names) == set(PARTS):
+        publish_results(conditions.ROOT, rows, recorded)
     say(f"\n{(run.folder / 'tables.md').read_text()}\nThe results are in {run.folder}.")
 
 
+def format_for_pages(rows: list[Row]) -> tuple[str, str]:
+    """Return the README's table, and the tables of the page on performance."""
+    return (
+        format_tables([row for row in rows if row.is_for_readme]),
+        format_tables([row for row in rows if not row.is_for_readme]),
+    )
+
+
+def publish_results(root: Path, rows: list[Row], recorded: Conditions) -> None:
+    readme, others = format_for_pages(rows)
+    replace_figures(root / "README.md", readme)
+    replace_figures(root / PERFORMANCE_PAGE, f"{textwrap.fill(recorded.describe(), 120)}\n\n{others}")
+
+
 def save_results(folder: Path, rows: list[Row], recorded: Conditions, is_smoke: bool) -> None:
-    readme = format_tables([row for row in rows if row.is_for_readme])
-    others = format_tables([row for row in rows if not row.is_for_readme])
+    readme, others = format_for_pages(rows)
     opening = SMOKE_WARNING if is_smoke else recorded.describe()
     (folder / "tables.md").write_text("\n\n".join(filter(None, [opening, readme, others])) + "\n")
     document = {"is_smoke": is_smoke, **recorded._asdict(), "rows": [row._asdict() for row in rows]}

@@ -17,7 +17,7 @@ from tests.foreign.installing import install_packages
 from tests.foreign.job_queues import bullmq_command
 
 from benchmarks.availability import goodput
-from benchmarks.availability.peak.report import describe_shortfall, read_points
+from benchmarks.availability.peak.report import describe_shortfall, format_recovery, read_points
 from benchmarks.headline.figures import Row
 from benchmarks.other_stores import dynamodb, job_queues, latency, stores, throughput
 from benchmarks.other_stores.throughput import Contender
@@ -26,6 +26,7 @@ from benchmarks.shared.installed_cluster import installed_cluster
 OURS = "Quorate"
 VALUE_BYTES = 1_000
 IN_FLIGHT = 64
+WRITES = f"Writes a second, {IN_FLIGHT} at a time"
 WORKERS = 3
 TABLE_CLIENTS = 32
 TABLE_OPERATIONS: Final = ("PutItem", "GetItem", "Query", "UpdateItem with SET", "UpdateItem with ADD")
@@ -74,7 +75,7 @@ class Effort(NamedTuple):
     """The most seconds of puts, and of gets, for which Cassandra warms up."""
 
 
-FULL: Final = Effort(3, 3, 20_000, (1_000, 4_000), 6, 5_000, (0.5, 1, 2, 4, 10), 100, (1, 17), 900)
+FULL: Final = Effort(3, 2, 20_000, (1_000, 4_000), 4, 3_000, (2, 4), 100, (1, 17), 900)
 SMOKE: Final = Effort(1, 0.2, 100, (100,), 1, 20, (2,), 2, (1,), 0)
 
 
@@ -109,15 +110,15 @@ def measure_requests(run: Run) -> Iterator[Row]:
     yield describe("**Each write is synced**, with", lambda store: store.synced_with)
     with _running_clusters(run, is_synced=True) as clusters:
         rates = _measure_throughput(run.effort, contenders, clusters)
-        yield Row("Writes a second", rates["put"], is_for_readme=True)
-        yield Row("Reads a second", rates["get"], is_for_readme=True)
+        yield Row(WRITES, rates["put"], is_for_readme=True)
+        yield Row(f"Reads a second, {IN_FLIGHT} at a time", rates["get"], is_for_readme=True)
         for cluster in clusters.values():
             throughput.pin_to_cores(cluster, pinned=False)
         yield from _measure_tails(run.effort, contenders, clusters)
     yield describe("**Writes are not synced**, with", lambda store: store.unsynced_with)
     with _running_clusters(run, is_synced=False) as clusters:
         writers = [each._replace(phases=("put",)) for each in contenders]
-        yield Row("Writes a second", _measure_throughput(run.effort, writers, clusters)["put"], is_for_readme=True)
+        yield Row(WRITES, _measure_throughput(run.effort, writers, clusters)["put"], is_for_readme=True)
 
 
 @contextmanager
@@ -185,12 +186,15 @@ def measure_goodput(run: Run) -> Iterator[Row]:
             "The benchmark of goodput has failed, or Quorate has broken a guarantee. See the output above."
         )
     points = read_points(path)
-    for load in (load for load in loads if load > 1):
-        ours, redis, etcd = at_load = [point for point in points if point.load == load]
+    for load in loads:
+        at_load = dict(zip((OURS, "One Redis", "etcd"), (one for one in points if one.load == load), strict=True))
         work = f"Goodput at {load:g} times the capacity"
-        if short := [f"{point.store} got only {point.offered:.1f}" for point in at_load if describe_shortfall(point)]:
+        if short := [f"{name} got only {one.offered:.1f}" for name, one in at_load.items() if describe_shortfall(one)]:
             work += f" ({', '.join(short)})"
-        yield Row(work, {OURS: ours.goodput, "One Redis": redis.goodput, "etcd": etcd.goodput})
+        yield Row(work, {name: point.goodput for name, point in at_load.items()})
+        yield Row(
+            "Seconds until full service after that", {name: format_recovery(one) for name, one in at_load.items()}
+        )
 
 
 def measure_queues(run: Run) -> Iterator[Row]:

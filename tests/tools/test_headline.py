@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import nullcontext
@@ -44,6 +45,22 @@ def test_a_part_after_which_the_cores_are_busy_is_not_saved(tmp_path, monkeypatc
         measure.measure_parts(Run(False, FULL, tmp_path), ["a", "b"], recorded)
     assert [one["title"] for one in json.loads((tmp_path / "figures.json").read_text())["rows"]] == ["quiet"]
     assert all(fact in (tmp_path / "tables.md").read_text() for fact in ("abc1234", "a processor", "Python 3.11.2"))
+
+
+def test_a_second_run_replaces_the_figures_in_the_pages_and_nothing_else(tmp_path):
+    readme, performance = tmp_path / "README.md", tmp_path / measure.PERFORMANCE_PAGE
+    performance.parent.mkdir(parents=True)
+    for page in (readme, performance):
+        shutil.copy(conditions.ROOT / page.relative_to(tmp_path), page)
+    recorded = conditions.Conditions("0.17.0", "abc1234", "a processor", 2, "Python 3.11.2", "2027-01-04")
+
+    def publish(rate):
+        measure.publish_results(tmp_path, [Row("a", {"x": rate}, True), Row("b", {"x": rate + 1})], recorded)
+        return readme.read_text() + performance.read_text()
+
+    first = publish(98_761)
+    assert "98,761" in readme.read_text() and "98,762" in performance.read_text() and "## Latency" in first
+    assert publish(87_651) == first.replace("98,76", "87,65")
 
 
 @pytest.mark.parametrize("growth", [1.0, 1.1])
