@@ -44,7 +44,7 @@ ANNOUNCED_CHANGES = [
     r"python / .*Bucket / set / .*",  # It no longer stands for `configure`.
     r"(call|await) / bucket\.set\(ttl=900\).*",
 ]
-"""Patterns for the names of the facts that the changelog's required actions change. Empty this after a release."""
+"""Patterns for the names of the facts whose change the changelog announces. Empty this after a release."""
 SELF_DESCRIBING_KINDS = ("openapi", "exit code")
 """Kinds of fact that count as documented, whatever their names."""
 PROBE_WORDS = {"required", "default", "coroutine", "environment", "labels", "body", "json"}
