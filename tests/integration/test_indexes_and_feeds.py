@@ -169,10 +169,12 @@ def test_creating_an_index_that_finds_no_key_warns(shared_cluster: Cluster, capl
     with quorate.connect(shared_cluster.addresses, timeout_ms=30_000) as client:
         goods = client.bucket("goods")
         goods.index("name").create()
-        goods.put("tea", {"name": "Tea", "tags": ["sale"]})
+        goods.put("tea", {"name": "Tea", "tags": ["sale"], "maker": {"id": 1}})
         goods.index("name").create()
-        assert not caplog.messages
         goods.index("tags").create()
+        assert [hit.key for hit in goods.index("tags").query("sale")] == ["tea"]
+        assert not caplog.messages
+        goods.index("maker").create()
         assert len(caplog.messages) == 1
     assert b"warning" in shared_cluster.cli("index", "create", "goods", "nmae").stderr
     assert b"warning" not in shared_cluster.cli("index", "create", "goods", "name").stderr
@@ -188,7 +190,7 @@ def test_a_query_reports_an_index_that_was_created_before_its_unsuitable_data(
             index.create()
             assert not list(index.query())
         for cents in (9, 10):
-            wares.put(str(cents), {"price": cents, "tags": ["tea"]}, w=3)
+            wares.put(str(cents), {"price": cents, "tags": [{"name": "tea"}]}, w=3)
         assert not list(coupon.query("free")) and len(list(price.query(start=""))) == 2
         assert not caplog.messages
         for _ in range(4):

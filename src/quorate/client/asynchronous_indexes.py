@@ -119,7 +119,7 @@ class Index:
         command = keys_command(self._bucket, "", limit, "")
         return page_of_reply(await self._calls.execute(command, self._bucket, None))[0]
 
-    async def _warn_if_field_holds_lists(self) -> None:
+    async def _warn_if_field_holds_objects(self) -> None:
         """Explain an empty result. An empty index alone is no mistake, because its field may be optional."""
         check = self._bucket, self._name
         if not self._calls.index_checks.count_occasion(check):
@@ -127,7 +127,7 @@ class Index:
         with suppress(QuorateError):  # The query has been answered.
             if keys := await self._keys_unless_any_is_indexed(_LIST_SAMPLE_KEYS):
                 field, documents = (await self.status())["field"], await self._read_documents(keys)
-                if any(isinstance(value_at(one, tuple(field.split("."))), list | dict) for one in documents):
+                if any(_holds_objects(value_at(one, tuple(field.split(".")))) for one in documents):
                     self._calls.index_checks.end(check)
                     _warn(nothing_indexed_warning(self._name, field))
 
@@ -217,7 +217,8 @@ class Index:
         `query()` returns all indexed keys. `query(None)` raises `CallerError`, because nulls are not indexed. A
         `datetime` needs a time index, and counts as UTC if it has no time zone. If a text index would miss
         or misorder numbers, the query raises `CallerError`: to compare text, pass strings, or `start=""` for all keys.
-        A warning is logged if a query finds nothing because the field holds lists or objects.
+        A warning is logged if a query finds nothing because the field holds objects. A list is indexed under each
+        of its elements.
         """
         return paged(
             functools.partial(self.page, value, start=start, stop=stop, reverse=reverse, partial=partial, local=local),
@@ -254,7 +255,7 @@ class Index:
             if isinstance(value, bytes) and not _BASE64.fullmatch(value):
                 await self._refuse_base64_field()
             if not (partial or local):  # Those must not wait for unreachable replicas.
-                await self._warn_if_field_holds_lists()
+                await self._warn_if_field_holds_objects()
         self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
         try:
             after, entries, *_ = reply
@@ -300,6 +301,11 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
             limit -= len(page)
         if not cursor or (limit is not None and limit <= 0):
             return
+
+
+def _holds_objects(field: object) -> bool:
+    elements = field if isinstance(field, list) else [field]
+    return any(isinstance(one, list | dict) for one in elements)
 
 
 def _warn(message: str) -> None:

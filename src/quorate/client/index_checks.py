@@ -30,5 +30,5 @@ class IndexChecks:
 def nothing_indexed_warning(index: str, field: str) -> str:
     return (
         f"index '{index}' finds none of the bucket's keys, because none has text or a number in {field!r}. Check the "
-        "field's name. Lists and objects are not indexed"
+        "field's name. Objects, and lists within lists, are not indexed"
     )

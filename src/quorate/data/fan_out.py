@@ -47,20 +47,31 @@ async def get_each(session: Session, keys: Sequence[Key], take: Callable[[Key, G
     async def get(key: Key) -> None:
         take(key, await session.get(key))
 
-    asks_voters = session.workspace is None and session.settings.local_reader is None
-    if len(keys) < _BULK_KEYS_MIN or not asks_voters or not session.is_register(keys[0]):
+    if not _may_read_in_bulk(session, keys):
         await for_each(session, keys, get)
         return
     for begin in range(0, len(keys), BULK_READ_KEYS_MAX):
         if begin:
             await session.pause()
         some = keys[begin : begin + BULK_READ_KEYS_MAX]
-        for bucket in dict(some):
-            require(session.account, Need.READ, bucket)
-        decided = await session.store.transactions().read_decided(some, session.settings.reads_internally)
+        decided = await get_decided(session, some)
         for key, found in decided.items():
             take(key, found)
         await for_each(session, [key for key in some if key not in decided], get)
+
+
+async def get_decided(session: Session, keys: Sequence[Key]) -> dict[Key, GetResult]:
+    """Return those of up to `BULK_READ_KEYS_MAX` distinct keys that one message to each node can read."""
+    if not _may_read_in_bulk(session, keys):
+        return {}
+    for bucket in dict(keys):
+        require(session.account, Need.READ, bucket)
+    return await session.store.transactions().read_decided(keys, session.settings.reads_internally)
+
+
+def _may_read_in_bulk(session: Session, keys: Sequence[Key]) -> bool:
+    asks_voters = session.workspace is None and session.settings.local_reader is None
+    return len(keys) >= _BULK_KEYS_MIN and asks_voters and session.is_register(keys[0])
 
 
 class _FanOut:

@@ -2,12 +2,15 @@
 
 The replicas' index entries only suggest candidates. Each candidate key is read with a quorum, and is a hit only if its
 current value matches the query. So outdated replicas, expired values and open transactions give no false hits.
+
+A key can have several terms, from an array or from siblings. Its position in a result is that of the first term which
+the query selects. So each page can tell that an earlier one has returned the key.
 """
 
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -17,10 +20,11 @@ from xxhash import xxh3_64_digest
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import check_bucket_name
-from quorate.base.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_MS, LISTED_READS_MAX, RANGE_BYTES_MAX
+from quorate.base.limits import BULK_READ_KEYS_MAX, LIST_PAGE_KEYS_MAX, LIST_PAGE_MS, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data import paged_reads
-from quorate.data.fan_out import for_each, get_each
+from quorate.data.fan_out import for_each, get_decided
 from quorate.data.index_checks.misplaced_numbers import LISTINGS_MAX, NumberSearch
 from quorate.data.index_checks.spellings import Part, parts_for_range, parts_for_value, span_of_term, without_quotes
 from quorate.data.keys import Key
@@ -29,11 +33,18 @@ from quorate.data.session import Failed, Session, size_of
 from quorate.data.typed import typed_reads
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Sibling
-from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
+from quorate.interface.index_queries import (
+    OVERSIZED_RANGE,
+    TERM_BYTES_MAX,
+    EntriesPage,
+    EntriesRequest,
+    Entry,
+    IndexRange,
+)
 from quorate.interface.store import KeysPage, Store
-from quorate.values.indexes.declarations import Index, find_index
+from quorate.values.indexes.declarations import ELEMENTS_MAX, OVERSIZED_BYTES_MAX, OVERSIZED_TERM, Index, find_index
 from quorate.values.indexes.numeric_ranges import NumericRange, number_in, numeric_range
-from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
+from quorate.values.indexes.terms import TEXT_BYTES_MAX, Arrays, shown_terms, term_of
 
 FOREIGN_CURSOR_ERROR: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"
@@ -41,6 +52,9 @@ FOREIGN_CURSOR_ERROR: Final = (
 _CURSOR_TAG_BYTES: Final = 8
 FIRST_BATCH_KEYS: Final = 8
 """How many keys the first batch reads. Later batches are sized by the largest value seen so far."""
+
+Selects = Callable[[bytes, bytes, Sequence[Sibling]], bool]
+"""Decides whether a query selects a term of the key that has these siblings."""
 
 
 class Query(NamedTuple):
@@ -76,9 +90,14 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     span = _range_of_query(index, request)
     tag = xxh3_64_digest(repr((index.id, node.admin.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
     parts = _parts_of_query(index, request, span)
-    if request.cursor:
-        parts = [part._replace(span=_range_after_cursor(part.span, request.cursor, tag)) for part in parts]
-    hits, rest, incomplete = await _collect_parts(session, node, index, request, parts)
+    spans = [_range_after_cursor(part.span, request.cursor, tag) if request.cursor else part.span for part in parts]
+    selects = partial(_is_in_parts, parts)
+    walks = [
+        IndexWalk(session, node, bucket, index, one, is_partial=request.partial, selects=selects)
+        for one in spans
+        if not one.end or one.begin < one.end  # Otherwise the cursor has passed this part.
+    ]
+    hits, rest = await _collect_parts(session, walks, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
     if len(parts) > 1 and request.value is None:
         hits.sort(key=lambda hit: without_quotes(index, hit.term, hit.result.siblings) + hit.key, reverse=span.reverse)
     numbers = numeric_range(index, request.start, request.stop, request.text, request.numbers)
@@ -87,7 +106,7 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
     keys = [hit.key for hit in hits]
-    return KeysPage(keys, urlsafe_b64encode(cursor).decode().rstrip("="), values, incomplete)
+    return KeysPage(keys, urlsafe_b64encode(cursor).decode().rstrip("="), values, any(one.incomplete for one in walks))
 
 
 def _parts_of_query(index: Index, request: Query, span: IndexRange) -> list[Part]:
@@ -102,27 +121,30 @@ def _parts_of_query(index: Index, request: Query, span: IndexRange) -> list[Part
     return [part._replace(span=replace(part.span, reverse=span.reverse)) for part in parts]
 
 
+def _is_in_parts(parts: list[Part], term: bytes, key: bytes, siblings: Sequence[Sibling]) -> bool:
+    return any(span.contains(term + key) and matches(term, siblings) for span, matches in parts)
+
+
 async def _collect_parts(
-    session: Session, node: Store, index: Index, request: Query, parts: list[Part]
-) -> tuple[list[Hit], IndexRange | None, bool]:
-    """Return a page of hits, the range at which the next page begins, and whether too few replicas have answered."""
-    limit = min(request.limit, LIST_PAGE_KEYS_MAX)
-    hits: list[Hit] = []
-    incomplete = False
-    for span, matches in parts:
-        if len(parts) > 1 and span.end and span.begin >= span.end:
-            continue  # The cursor has passed this part.
-        if sum(map(_size_of_hit, hits)) >= RANGE_BYTES_MAX:
-            return hits, span, incomplete
-        walk = IndexWalk(session, node, request.bucket, index, span, is_partial=request.partial)
-        found, rest = await _collect_page(session, walk, max(1, limit - len(hits)), span.reverse)
-        incomplete |= walk.incomplete
+    session: Session, walks: list[IndexWalk], limit: int, reverse: bool
+) -> tuple[list[Hit], IndexRange | None]:
+    """Return a page of hits, and the range at which the next page begins."""
+    if len(walks) > 1:  # Concurrent listings share their requests to the replicas.
+        await for_each(session, walks, lambda walk: walk.list_ahead(limit))
+    hits: dict[bytes, Hit] = {}
+    for walk in walks:
+        if (span := walk.rest) is None:
+            continue
+        if sum(map(_size_of_hit, hits.values())) >= RANGE_BYTES_MAX:
+            return list(hits.values()), span
+        found, rest = await _collect_page(session, walk, max(1, limit - len(hits)), reverse)
         if found and len(hits) == limit:
-            return hits, span, incomplete
-        hits += [hit for hit in found if matches(hit.term, hit.result.siblings)]
+            return list(hits.values()), span
+        for hit in found:
+            hits.setdefault(hit.key, hit)
         if rest is not None:
-            return hits, rest, incomplete
-    return hits, None, incomplete
+            return list(hits.values()), rest
+    return list(hits.values()), None
 
 
 async def _check_numbers(
@@ -259,7 +281,8 @@ class IndexWalk:
     moves backwards between two listings could be missed, so later listings also include the index entries that were
     removed since the first listing.
 
-    `slot` and `segment` restrict the walk to a part of the bucket, as in `EntriesRequest`.
+    `slot` and `segment` restrict the walk to a part of the bucket, as in `EntriesRequest`. If `span` is only a part of
+    the query, `selects` describes the whole.
     """
 
     def __init__(
@@ -272,6 +295,7 @@ class IndexWalk:
         slot: int | None = None,
         is_partial: bool = False,
         segment: tuple[int, int] = (0, 1),
+        selects: Selects | None = None,
     ) -> None:
         require(session.account, Need.READ, bucket)
         self._session = session
@@ -288,6 +312,9 @@ class IndexWalk:
         )
         self.incomplete = False
         self._index = index
+        self._selects = selects or partial(_is_in_parts, [Part(span)])
+        # Below this level, a replica may run 0.16, which lists no elements. A query would then find only some arrays.
+        self._arrays = Arrays.ALL if node.level() >= LEVEL_0_17 else Arrays.NONE
         self._epoch = node.admin.bucket_epoch(bucket)
         self._began_ms: float | None = None
         self._unread_entries = EntriesPage([], span)
@@ -296,6 +323,7 @@ class IndexWalk:
         self._early_hits: list[Hit] = []
         """Hits that have been read already, but whose positions lie in `rest`. A later step returns them."""
         self._largest_value_bytes = self._entries_without_hit = 0
+        self._oversized_bytes = 0
         self.rest: IndexRange | None = span
         """The part of the index range that is still to be searched, or None once the walk has finished."""
 
@@ -309,6 +337,12 @@ class IndexWalk:
         """True if the next step needs no new listing."""
         return bool(self._unread_entries.entries)
 
+    async def list_ahead(self, count: int) -> None:
+        """Make the listing that the first `step` needs. If there is nothing to read, this can end the walk."""
+        await self._list_entries(self._request.span, count)
+        if not self._unread_entries.entries and not self._early_hits:
+            self.rest = self._unread_entries.rest
+
     async def step(self, count: int) -> list[Hit]:
         """Search the next part of the index range, and return up to about `count` new hits, sorted.
 
@@ -317,14 +351,14 @@ class IndexWalk:
         span = self._request.span
         assert self.rest is not None, "the walk has not ended"
         if not self._unread_entries.entries:
-            await self._list_entries(self.rest, min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX))
+            await self._list_entries(self.rest, count)
         together = (
             max(1, RANGE_BYTES_MAX // self._largest_value_bytes) if self._largest_value_bytes else FIRST_BATCH_KEYS
         )
-        together = min(together, LISTED_READS_MAX, max(count, self._entries_without_hit))
-        batch, unread = self._unread_entries.entries[:together], self._unread_entries.entries[together:]
-        keys = list(dict.fromkeys([key for _, key in batch if key not in self._found_keys]))
-        hits = self._early_hits + await self._read_batch(keys)
+        together = min(together, BULK_READ_KEYS_MAX, max(count, self._entries_without_hit))
+        batch, hits = await self._read_batch(self._unread_entries.entries[:together])
+        hits += self._early_hits
+        unread = self._unread_entries.entries[len(batch) :]
         if self._epoch != self._node.admin.bucket_epoch(self._request.bucket):
             raise Failed(
                 Failure(
@@ -338,7 +372,15 @@ class IndexWalk:
         self._entries_without_hit += max(0, len(batch) - len(covered))
         return sorted(covered, key=lambda hit: hit.place, reverse=span.reverse)
 
-    async def _list_entries(self, span: IndexRange, limit: int) -> None:
+    async def _list_entries(self, span: IndexRange, count: int) -> None:
+        is_first = self._began_ms is None
+        limit = min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX)
+        self._unread_entries = await self._ask_replicas(span, limit)
+        self._request = replace(self._request, limit=limit)
+        if is_first and self._unread_entries.has_oversized:
+            await self._read_oversized()
+
+    async def _ask_replicas(self, span: IndexRange, limit: int) -> EntriesPage:
         session, clock, age_ms = self._session, self._session.database.clock, 0
         if self._began_ms is None:
             self._began_ms = clock.monotonic_ms()
@@ -348,27 +390,66 @@ class IndexWalk:
         request = replace(self._request, span=span, limit=limit, age_ms=age_ms)
         listed: EntriesPage = await session.ask(self._node.indexes.entries, request)
         self.incomplete |= listed.incomplete
-        self._unread_entries, self._request = listed, replace(self._request, limit=limit, members=listed.members)
+        self._request = replace(self._request, members=listed.members)
+        return listed
 
-    async def _read_batch(self, keys: list[bytes]) -> list[Hit]:
-        names = [(self._request.bucket, key) for key in keys]
-        results: dict[Key, GetResult] = {}
-        if names and not self.incomplete and self._session.is_register(names[0]):
-            await get_each(self._session, names, results.__setitem__)
-        return [hit for some in await for_each(self._session, names, partial(self._read_hits, results)) for hit in some]
+    async def _read_oversized(self) -> None:
+        """Read the keys whose arrays are too long for entries, because any of them may be a hit."""
+        rest: IndexRange | None = OVERSIZED_RANGE
+        while rest is not None:
+            listed = await self._ask_replicas(rest, LIST_PAGE_KEYS_MAX)
+            for first in range(0, len(listed.entries), FIRST_BATCH_KEYS):
+                _, hits = await self._read_batch(listed.entries[first : first + FIRST_BATCH_KEYS])
+                self._early_hits += hits
+                if self._oversized_bytes > OVERSIZED_BYTES_MAX:
+                    return
+                await self._session.pause()
+            rest = listed.rest
 
-    async def _read_hits(self, results: dict[Key, GetResult], name: Key) -> list[Hit]:
-        key = name[1]
+    async def _read_batch(self, entries: list[Entry]) -> tuple[list[Entry], list[Hit]]:
+        """Read the keys of the first `entries`. Return those entries, and their hits.
+
+        A bulk read limits its own size. A get does not, so the batch ends after `LISTED_READS_MAX` of those.
+        """
+        bucket = self._request.bucket
+        names = list(dict.fromkeys([(bucket, key) for _, key in entries if key not in self._found_keys]))
+        results = {} if self.incomplete else await get_decided(self._session, names)
+        if too_many := [name for name in names if name not in results][LISTED_READS_MAX:]:
+            names = names[: names.index(too_many[0])]
+            entries = entries[: [key for _, key in entries].index(too_many[0][1])]
+        hits = await for_each(self._session, names, partial(self._read_hit, results))
+        return entries, [hit for hit in hits if hit is not None]
+
+    async def _read_hit(self, results: dict[Key, GetResult], name: Key) -> Hit | None:
+        key, span = name[1], self._request.span
         if (result := results.get(name) or await read_listed(self._session, name, self.incomplete)) is None:
-            return []
+            return None
         self._largest_value_bytes = max(self._largest_value_bytes, size_of(result), 1)
         terms = await paged_reads.read_collection(
-            self._session, name, result, partial(shown_terms, self._index, result.siblings)
+            self._session, name, result, partial(shown_terms, self._index, result.siblings, arrays=self._arrays)
         )
-        hits = [Hit(term + key, key, result) for term in sorted(terms) if self._request.span.contains(term + key)]
-        if hits:
-            self._found_keys.add(key)
-        return hits
+        if OVERSIZED_TERM in terms:
+            terms.remove(OVERSIZED_TERM)
+            self._count_oversized(key, size_of(result))
+        for term in sorted(terms, reverse=span.reverse):
+            if self._selects(term, key, result.siblings):
+                self._found_keys.add(key)
+                return Hit(term + key, key, result) if span.contains(term + key) else None
+        return None
+
+    def _count_oversized(self, key: bytes, size_bytes: int) -> None:
+        """Raise `CallerError` if the oversized arrays are too much to search, unless the query may be incomplete."""
+        self._found_keys.add(key)
+        self._oversized_bytes += size_bytes
+        if self._oversized_bytes <= OVERSIZED_BYTES_MAX:
+            return
+        if not self._request.partial:
+            raise CallerError(
+                f"index '{self._index.name}' would miss keys: the values with over {ELEMENTS_MAX:,} elements in "
+                f"'{self._index.field}' exceed {OVERSIZED_BYTES_MAX:,} bytes in total. Shorten their arrays, such as "
+                f"that of the key '{key[:100].decode(errors='replace')}', or accept a partial result"
+            )
+        self.incomplete = True
 
 
 async def _collect_page(

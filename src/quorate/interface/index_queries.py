@@ -11,7 +11,7 @@ from msgspec import Meta
 from quorate.base.limits import KEY_BYTES_MAX, KIB
 from quorate.base.ranges import Key
 from quorate.interface.reports.reply import Admin
-from quorate.values.indexes.declarations import IndexType
+from quorate.values.indexes.declarations import OVERSIZED_TERM, IndexType
 
 TERM_BYTES_MAX: Final = 32 * KIB
 """Maximum length of a *term*, the encoded value under which a key is indexed. DynamoDB terms reach about 25 KB."""
@@ -35,6 +35,10 @@ class IndexRange(msgspec.Struct, frozen=True, array_like=True):
     def after(self, place: bytes) -> IndexRange:
         """The rest of the range after `place`, in the direction of reading."""
         return IndexRange(self.begin, place, True) if self.reverse else IndexRange(place + b"\0", self.end)
+
+
+OVERSIZED_RANGE: Final = IndexRange(OVERSIZED_TERM, b"\x00\x01")
+"""The entries of the keys that are listed under `OVERSIZED_TERM`."""
 
 
 class EntriesRequest(msgspec.Struct, frozen=True):
@@ -73,6 +77,8 @@ class EntriesPage(msgspec.Struct, frozen=True):
     members: Sequence[int] = ()
     """The members whose answers were merged into this page."""
     incomplete: bool = False
+    has_oversized: bool = False
+    """True if `OVERSIZED_RANGE` may have entries. Any of those keys may belong in the requested range."""
 
 
 def merge_entry_lists(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:

@@ -7,11 +7,12 @@ import random
 from typing import Any
 
 from quorate.base.ports import Space
-from quorate.node.queries.indexes.builds import ROW_KEY_PREFIX
+from quorate.node.queries.indexes.builds import BUILD_NUMBER_BYTES, ROW_KEY_PREFIX
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.protocols.cluster_client import ClusterClient, call, server_of
 
 KEYS = [f"k{number:02}" for number in range(24)]
+_KIND_AT = len(ROW_KEY_PREFIX) + BUILD_NUMBER_BYTES
 
 
 def list_indexes(cluster: MembershipCluster, node: int = 1) -> list[dict[str, Any]]:
@@ -40,9 +41,21 @@ def fill_bucket(cluster: MembershipCluster) -> None:
         assert put(cluster, key, number) == b"OK"
 
 
+def query_all_pages(cluster: MembershipCluster, *options: Any, node: int = 1) -> list[str]:
+    keys, cursor = [], ""
+    while True:
+        page = call(cluster, "KV.QUERY", "b", "n", *options, "CURSOR", cursor, node=node)
+        assert isinstance(page, list), page
+        keys, cursor = keys + [key.decode() for key in page[1]], page[0].decode()
+        if not cursor:
+            return keys
+
+
 def index_rows(cluster: MembershipCluster, prefix: bytes = ROW_KEY_PREFIX) -> list[bytes]:
+    """Return the rows of all nodes that begin with `prefix`, apart from the progress of the scan for arrays."""
     stored = [key for number in cluster.running() for key in cluster.engines[number].data]
-    return [key for space, key in stored if space == Space.META and key.startswith(prefix)]
+    rows = [key for space, key in stored if space == Space.META and key.startswith(prefix)]
+    return [key for key in rows if not key.startswith(ROW_KEY_PREFIX) or key[_KIND_AT:] != b"a"]
 
 
 def change_something(cluster: MembershipCluster, rng: random.Random) -> None:

@@ -22,7 +22,7 @@ _FORMS: Final = {
 
 
 def stored_form(kind: Any, adapter: Any, field: str) -> str:
-    """Return "text", "number", "time" or "base64" for the dotted `field` of `kind`.
+    """Return "text", "number", "time" or "base64" for the dotted `field` of `kind`, or for its elements.
 
     `adapter` is its Pydantic `TypeAdapter`, or None.
     """
@@ -54,6 +54,10 @@ def _types_in_msgspec(info: Any, path: list[str]) -> set[str]:
         return _types_in_msgspec(info.type, path)
     if isinstance(info, inspect.UnionType):
         return {found for one in info.types for found in _types_in_msgspec(one, path)}
+    if not path and isinstance(info, inspect.CollectionType):
+        return _types_in_msgspec(info.item_type, path)
+    if not path and isinstance(info, inspect.TupleType):
+        return {found for one in info.item_types for found in _types_in_msgspec(one, path)}
     if not path and isinstance(info, inspect.EnumType | inspect.LiteralType):
         values = [member.value for member in info.cls] if isinstance(info, inspect.EnumType) else info.values
         return {"number" if type(value) is int else "text" for value in values if value is not None}
@@ -69,6 +73,9 @@ def _types_in_schema(schema: dict[str, Any], path: list[str], definitions: dict[
         return _types_in_schema(definitions.get(schema["$ref"].rpartition("/")[2], {}), path, definitions)
     if choices := schema.get("anyOf") or schema.get("oneOf"):
         return {found for one in choices for found in _types_in_schema(one, path, definitions)}
+    if not path and schema.get("type") == "array":
+        items = [one for one in (schema.get("items"), *schema.get("prefixItems", ())) if isinstance(one, dict)]
+        return {found for one in items for found in _types_in_schema(one, path, definitions)}
     if not path:
         name = str(schema.get("format") if schema.get("type") == "string" else schema.get("type"))
         return set() if name == "null" else {_FORMS.get(name, "text")}

@@ -18,6 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
+from quorate.base.limits import MIB
 from quorate.base.ranges import Bucket, Hash
 
 INDEXES_MAX: Final = 32
@@ -25,6 +26,12 @@ INDEXED_BUCKETS_MAX: Final = 10_000
 NAME_CHARACTERS_MAX: Final = 255
 ATTRIBUTES_MAX: Final = 8
 FIELD_DEPTH_MAX: Final = 8
+ELEMENTS_MAX: Final = 1_000
+"""A longer array is *oversized*. Its key gets one entry, under `OVERSIZED_TERM`, and each query reads it."""
+OVERSIZED_BYTES_MAX: Final = MIB
+"""A query is refused if the values with oversized arrays are larger, in total. A larger array is oversized too."""
+OVERSIZED_TERM: Final = b"\x00\x00"
+"""Sorts before the term of any value, and is a prefix of none. This is a stored format."""
 _INDEX_NAME_PATTERN: Final = re.compile(rf"[A-Za-z0-9_.-]{{1,{NAME_CHARACTERS_MAX}}}")
 
 IndexType = Literal["text", "number", "time"]

@@ -4,12 +4,15 @@ Terms sort as their values do, and none is a prefix of another. So a term follow
 
 A replica lists a key under every term that a reader could see (`possible_terms`), regardless of expiry and of how an
 open transaction ends. A query then reads the key, and uses only the terms that the read shows (`shown_terms`).
+
+Each scalar element of a JSON array gets a term. DynamoDB's key attributes and the fields of hashes are scalars.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
+from enum import Enum, auto
 from typing import Final
 
 import msgspec
@@ -19,7 +22,7 @@ from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.values.collections.members import Members, PagedMembers
 from quorate.values.elements.elements import HASH, elements_of, elements_of_type, value_of
 from quorate.values.indexes import item_keys
-from quorate.values.indexes.declarations import Index
+from quorate.values.indexes.declarations import ELEMENTS_MAX, OVERSIZED_BYTES_MAX, OVERSIZED_TERM, Index
 from quorate.values.indexes.item_keys import PART_END, escape_part
 from quorate.values.indexes.times import nanoseconds_of
 from quorate.values.intent_types import Pending
@@ -32,17 +35,42 @@ TEXT_BYTES_MAX: Final = 1_024
 """Only this many bytes of a text are indexed. The values in a query must be shorter than this, so the truncation
 changes no result."""
 _EXPONENT_BIAS: Final = 1 << 62
+_ZERO: Final = ord("0")
+_PLAIN_DIGITS_MAX: Final = 18
 _COMPLEMENT: Final = bytes(range(255, -1, -1))
 _JSON_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_FIELD_ERRORS: Final = (KeyError, ValueError, ArithmeticError, msgspec.DecodeError, RecursionError)
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_decode_array: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode_string: Final = msgspec.json.Decoder(str).decode
 _decode_attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
+
+
+class Arrays(Enum):
+    """Which arrays give terms for their elements."""
+
+    NONE = auto()
+    SHORT = auto()
+    """Those that are not oversized."""
+    ALL = auto()
+    """All up to `OVERSIZED_BYTES_MAX`."""
+
+
+class Terms:
+    """The terms of one key in one index."""
+
+    def __init__(self) -> None:
+        self.found: set[bytes] = set()
+        self.has_array = False
 
 
 def term_of(index: Index, text: bytes) -> bytes | None:
     """The term for a field's value, or None if the value does not have the index's type."""
     if index.type == "text":
         return escape_part(text[:TEXT_BYTES_MAX]) + PART_END
+    if index.type == "number" and text.isdigit() and text[0] != _ZERO and len(text) <= _PLAIN_DIGITS_MAX:
+        exponent = (len(text) - 1 + _EXPONENT_BIAS).to_bytes(8, "big")  # The usual case needs no `Decimal`.
+        return escape_part(b"\x03" + exponent + text.rstrip(b"0")) + PART_END
     number = nanoseconds_of(text) if index.type == "time" else number_of(text)
     return None if number is None else escape_part(_sortable_number(Decimal(number))) + PART_END
 
@@ -55,26 +83,26 @@ def _sortable_number(number: Decimal) -> bytes:
     return b"\x01" + size.translate(_COMPLEMENT) + b"\xff" if number.is_signed() else b"\x03" + size
 
 
-def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members) -> set[bytes]:
-    """The terms of the value that a read has returned. Raises `PagesMissing`."""
-    return _terms_of_documents(index, _parse_json_objects(siblings)) | _terms_of_hash(index, members)
+def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members, arrays: Arrays = Arrays.ALL) -> set[bytes]:
+    """The terms of the value that a read has returned, with `OVERSIZED_TERM` if it applies. Raises `PagesMissing`."""
+    return _terms_of_documents(index, _parse_json_objects(siblings), arrays).found | _terms_of_hash(index, members)
 
 
 def possible_terms(
     indexes: Sequence[Index], key: bytes, stored: Record, pending: Pending | None, pages: PageSet
-) -> list[set[bytes]]:
-    """For each index, all terms that a read of this stored record could show. Raises `PagesMissing`."""
+) -> list[Terms]:
+    """For each index, the terms under which to list this stored record. Raises `PagesMissing`."""
     records = [stored]
     if pending is not None and pending.intent is not None and pending.intent.write:
         fields = {HASH + index.field.encode() for index in indexes}
         records.append(if_committed(key, stored, pending.intent, pages, fields))
     documents = _parse_json_objects([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
-    found = [_terms_of_documents(index, documents) for index in indexes]
+    found = [_terms_of_documents(index, documents, Arrays.SHORT) for index in indexes]
     for record in records:
         if record.elements and elements_of_type(record.elements, HASH):
             members = _visible_members(record, pages)
             for index, terms in zip(indexes, found, strict=True):
-                terms.update(_terms_of_hash(index, members), _terms_of_all_versions(index, record, pages))
+                terms.found.update(_terms_of_hash(index, members), _terms_of_all_versions(index, record, pages))
     return found
 
 
@@ -89,41 +117,63 @@ def _parse_json_objects(siblings: Iterable[Sibling]) -> list[dict[str, msgspec.R
     return found
 
 
-def _terms_of_documents(index: Index, documents: Iterable[dict[str, msgspec.Raw]]) -> set[bytes]:
-    found = set()
+def _terms_of_documents(index: Index, documents: list[dict[str, msgspec.Raw]], arrays: Arrays) -> Terms:
+    terms = Terms()
     for document in documents:
         try:
-            term = _term_of_item(index, document) if index.attributes else _term_of_document(index, document)
-        except (KeyError, ValueError, ArithmeticError, *_JSON_ERRORS):
+            if index.attributes:
+                if (term := _term_of_item(index, document)) is not None:
+                    terms.found.add(term)
+            elif not (text := _raw_field(index, document)).startswith(b"["):
+                _add_scalar(terms, index, text)
+            elif arrays is not Arrays.NONE:
+                _add_elements(terms, index, text, arrays)
+        except _FIELD_ERRORS:
             continue  # The field is absent or has another type.
-        if term is not None:
-            found.add(term)
-    return found
+    return terms
+
+
+def _add_elements(terms: Terms, index: Index, array: bytes, arrays: Arrays) -> None:
+    terms.has_array = True
+    elements = _decode_array(array) if len(array) <= OVERSIZED_BYTES_MAX else None
+    if elements is None or len(elements) > ELEMENTS_MAX:
+        terms.found.add(OVERSIZED_TERM)
+        if elements is None or arrays is Arrays.SHORT:
+            return
+    for text in dict.fromkeys(map(bytes, elements)):
+        _add_scalar(terms, index, text)
+
+
+def _add_scalar(terms: Terms, index: Index, text: bytes) -> None:
+    """Add the term of this JSON text, if it is a valid scalar of the index's type."""
+    if text[0] in b"[{n":
+        return
+    try:
+        term = term_of(index, _decode_string(text).encode() if text.startswith(b'"') else text)
+    except _FIELD_ERRORS:
+        return
+    if term is not None:
+        terms.found.add(term)
 
 
 def raw_fields(index: Index, siblings: Sequence[Sibling]) -> list[bytes]:
-    """The JSON text of the indexed field, in each sibling that has it."""
-    found = []
+    """The JSON text of the indexed field, or of each of its elements, in each sibling that has it."""
+    found: list[bytes] = []
     for document in _parse_json_objects(siblings):
         try:
-            found.append(_raw_field(index, document))
-        except (KeyError, ValueError, *_JSON_ERRORS):
+            text = _raw_field(index, document)
+            is_listed = text.startswith(b"[") and len(text) <= OVERSIZED_BYTES_MAX
+            found += map(bytes, _decode_array(text)) if is_listed else [text]
+        except _FIELD_ERRORS:
             continue
     return found
 
 
 def _raw_field(index: Index, document: dict[str, msgspec.Raw]) -> bytes:
-    *outer, name = index.field.split(".")
-    for part in outer:
+    path = index.field.split(".")
+    for part in path[:-1]:
         document = _decode_object(document[part])
-    return bytes(document[name])
-
-
-def _term_of_document(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
-    text = _raw_field(index, document)
-    if text[:1] in b"[{n":
-        return None
-    return term_of(index, _decode_string(text).encode() if text[:1] == b'"' else text)
+    return bytes(document[path[-1]])
 
 
 def _term_of_item(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:

@@ -55,7 +55,11 @@ def test_text_index_terms_sort_by_bytes_and_then_by_key(one: bytes, other: bytes
         (b'{"a": {"b": true}}', b"true", None),
         (b'{"a": {"b": 1e99999999}}', b"1e99999999", None),
         (b'{"a": {"b": null}}', None, None),
-        (b'{"a": {"b": [1]}}', None, None),
+        (b'{"a": {"b": [1, null, [2], {"c": 3}, 1]}}', b"1", b"1"),
+        (b'{"a": {"b": []}}', None, None),
+        (b'{"a": [{"b": 1}]}', None, None),
+        (b'{"a": {"b": 1200}}', b"1200", b"1.2e3"),
+        (b'{"a": {"b": 7}}', b"7", b"07"),
         (b'{"a": {"b": "\\ud800"}}', None, None),
         (b'{"a": {"b": "\xff"}}', None, None),
         (b'{"a": 1, "\xff": 2}', None, None),
@@ -63,7 +67,7 @@ def test_text_index_terms_sort_by_bytes_and_then_by_key(one: bytes, other: bytes
         (b"", None, None),
     ],
 )
-def test_a_json_field_is_indexed_only_if_it_is_a_valid_scalar_of_the_index_type(
+def test_a_json_field_is_indexed_only_under_its_valid_scalars_of_the_index_type(
     value: bytes, text: bytes | None, number: bytes | None
 ) -> None:
     for index, expected in ((TEXT, text), (NUMBER, number)):

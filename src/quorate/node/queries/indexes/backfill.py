@@ -129,7 +129,8 @@ class Backfill(Component):
                 walk.records += 1
                 size_bytes += len(stored)
                 batch += self._index_entries.changes([build], key, stored, is_new=build.row_of(key) < indexed)
-        self._index_entries.write([*batch, build.advance_to(position)])
+        build.advance_to(position)
+        self._index_entries.write([*batch, *build.progress_rows(self._view.level)])
         partitions = self._view.ring.partitions
         subject = build_subject(build.bucket, build.index.name)
         self._ports.tasks.jobs.update_walk(

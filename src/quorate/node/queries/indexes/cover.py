@@ -7,11 +7,55 @@ incomplete.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
 
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.ring.preference import Replicas
+from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.net.messages import PeerMessage
 from quorate.node.common.context import NodeContext
+
+SPARE_ENTRIES: Final = 16
+"""Each member is asked for this many entries beyond its proportional share of a page."""
+
+
+class Layout:
+    """Where the `wanted` partitions of a bucket are read. Thousands of partitions have only a few sets of replicas."""
+
+    def __init__(self, bucket: BucketView, wanted: range) -> None:
+        self.r = bucket.r
+        self.partition_count = len(wanted)
+        self.partitions_by_group: dict[Replicas, list[int]] = {}
+        self.partitions_by_member: dict[int, list[int]] = {}
+        for partition in wanted:
+            replicas = bucket.placements[partition].read_replicas
+            self.partitions_by_group.setdefault(replicas, []).append(partition)
+            for member in replicas:
+                self.partitions_by_member.setdefault(member, []).append(partition)
+
+
+class Layouts:
+    """Caches the layouts of whole buckets, until the ring changes."""
+
+    def __init__(self) -> None:
+        self._cached: dict[tuple[Placement, int], Layout] = {}
+
+    def of(self, bucket: BucketView, wanted: range) -> Layout:
+        if len(wanted) < len(bucket.placements):
+            return Layout(bucket, wanted)
+        # Buckets that are placed alike share their `Placement` objects, so any of those identifies the layout.
+        key = bucket.placements[0], bucket.r
+        if key not in self._cached:
+            self._cached[key] = Layout(bucket, wanted)
+        return self._cached[key]
+
+    def on_ring(self) -> None:
+        self._cached.clear()
+
+
+def share_of(limit: int, partitions: int, partition_count: int) -> int:
+    """Return how many entries of a page of `limit` to ask from a member with so many of the `partitions`."""
+    return min(limit, limit * partitions // partition_count + SPARE_ENTRIES)
 
 
 def by_preference(node: NodeContext, members: Iterable[int]) -> list[int]:

@@ -7,9 +7,10 @@ from collections.abc import Iterable
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.gossip.answers import Answers
-from quorate.dynamo.ring.view import BucketView
+from quorate.dynamo.gossip.peers import Peers
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.builds import IndexBuild
+from quorate.node.queries.indexes.cover import Layout
 from quorate.node.queries.listing.scanner import Scanner
 
 
@@ -20,7 +21,7 @@ def complete(
     bucket's name with its epoch.
     """
     bucket, bootstrap = node.view.bucket(stored), node.bootstrap
-    placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)
+    placements, done = bucket.placements, build.partitions_with_scalars(node.view.ring.partitions)
 
     def may_lack(partition: int) -> bool:
         return bootstrap.may_lack_keys(partition, bucket.scheme) or (
@@ -40,32 +41,26 @@ def complete(
 
 
 def coverage_failure(
-    node: NodeContext,
-    name: bytes,
-    wanted: range,
-    answers: Answers,
-    building: str,
-    needs_all: bool = False,
-    local: BucketView | None = None,
+    peers: Peers, layout: Layout, answers: Answers, building: str, needs_all: bool = False
 ) -> Failure | None:
     """Return a failure if too few replicas answered for some partition, and otherwise None.
 
-    `building` is the error message to use if a replica is still building the index. `local` has the replicas of a local
-    read.
+    `building` is the error message to use if a replica is still building the index.
     """
-    bucket = local or node.view.bucket(name)
-    listed = {member: set(answer.partitions) for member, answer in answers.items()}
+    whole = {member for member, one in answers.items() if one.partitions == layout.partitions_by_member.get(member)}
+    listed = {member: set(one.partitions) for member, one in answers.items() if member not in whole}
     found = None
-    for partition in wanted:
-        replicas = bucket.placements[partition].read_replicas
-        missing = [member for member in replicas if partition not in listed.get(member, ())]
-        if missing and (needs_all or len(replicas) - len(missing) < bucket.r):
+    for replicas, partitions in layout.partitions_by_group.items():
+        spare = 0 if needs_all else max(0, len(replicas) - layout.r)
+        doubtful = [member for member in replicas if member not in whole]
+        for partition in partitions if len(doubtful) > spare else ():
+            missing = [member for member in doubtful if partition not in listed.get(member, ())]
+            if len(missing) <= spare:
+                continue
             if any(member in answers and answers[member].building for member in missing):
                 return Failure("unavailable", building)
-            spare = 0 if needs_all else max(0, len(replicas) - bucket.r)
-            found = node.peers.too_few_replicas_failure(
-                f"too few replicas of partition {partition} answer", missing, answers, spare
-            )
+            text = f"too few replicas of partition {partition} answer"
+            found = peers.too_few_replicas_failure(text, missing, answers, spare)
             if found.code is not Code.CATCHING_UP:
                 return found
     return found

@@ -4,6 +4,7 @@ So repair, hints, transfers, restores and the removal of tombstones update the i
 *build* is this node's copy of one index, and a *term* is an encoded value under which a key is indexed. A build has
 these rows:
 
+    "a"                              → whether an array was seen, and how far arrays are indexed (`builds`)
     "e"  stored bucket  term  key    → partition, length of the term
     "t"  storage key                 → the key's terms
     "x"                              → the latest time at which entries of expired keys were deleted
@@ -66,7 +67,7 @@ from quorate.storage.scans import ScanSlice
 from quorate.storage.unsynced_keys import PendingSync
 from quorate.values.elements.elements import HASH
 from quorate.values.indexes.declarations import Index
-from quorate.values.indexes.terms import possible_terms
+from quorate.values.indexes.terms import Terms, possible_terms
 from quorate.values.plain.results import got
 from quorate.values.registers.registers import pending_in
 
@@ -76,6 +77,9 @@ EXAMINED_ROWS_MAX: Final = 4_096
 EXAMINED_BYTES_MAX: Final = MIB
 """One listing of index entries examines at most `EXAMINED_ROWS_MAX` rows and `EXAMINED_BYTES_MAX` bytes."""
 _ENTRY_VALUE_FORMAT: Final = Struct(">HH")
+_pack_entry_value: Final = _ENTRY_VALUE_FORMAT.pack
+_META: Final = Space.META
+_encode_terms: Final = msgspec.msgpack.Encoder().encode
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 KEPT_BYTES_MAX: Final = 4 * MIB
 """The memory limit for recently removed index rows."""
@@ -99,6 +103,7 @@ class IndexEntries:
         self._ports = ports
         self._engine = ports.engine
         self._view = view
+        self._level = view.level
         self._grace = GracePeriods(view, ports)
         self._storage = storage
         self._declared_indexes: Mapping[bytes, tuple[Index, ...]] = {}
@@ -135,6 +140,7 @@ class IndexEntries:
                 self.builds[index.id] = self._make_build(
                     bucket, index, state[:BUILD_NUMBER_BYTES], state[BUILD_NUMBER_BYTES:]
                 )
+                self.builds[index.id].load_array_progress(self._engine)
             else:
                 removals.append((Space.META, key, None))
         if removals:
@@ -146,6 +152,10 @@ class IndexEntries:
 
     def follow_ring(self) -> None:
         """Start and drop builds to match the indexes that the ring declares."""
+        if self._level != self._view.level:
+            self._level = self._view.level
+            if rows := [row for build in self.builds.values() for row in build.progress_rows(self._level)]:
+                self._engine.write(rows)
         if self._view.metadata.indexes == self._declared_indexes:
             return
         builds = {
@@ -192,7 +202,9 @@ class IndexEntries:
                 batch += self.changes(builds, key, stored)
             except StorageError as error:
                 log.error("cannot index a record yet (key %r): %s", key, error)
-                batch += [build.advance_to(min(build.position, key)) for build in builds]
+                for build in builds:
+                    build.rewind_to(key)
+                    batch += build.progress_rows(self._level)
                 for listener in self.on_work:
                     listener()
         return batch
@@ -203,14 +215,16 @@ class IndexEntries:
         """Return the writes that bring the index rows of `key` up to date with its `stored` record. Set `is_new` if the
         key has no rows yet.
         """
-        body, batch = self._body_of(key, stored), list[WriteOperation]()
+        batch: list[WriteOperation] = []
+        body = self._body_of(key, stored)
         indexes = [build for build in builds if not build.index.is_feed]
         record = None if body is None else self._decode_record(body)
         try:
             if indexes:
                 batch += self._of_indexes(indexes, key, record, body or b"", is_new=is_new)
             for build in builds:
-                batch += build.changes(key, record, self._sync_of_record(key)) if isinstance(build, Feed) else ()
+                if isinstance(build, Feed):
+                    batch += build.changes(key, record, self._sync_of_record(key))
         except StorageError:
             raise
         except Exception as error:  # Even after a bug, only indexing may fail: the record must still be written.
@@ -241,31 +255,46 @@ class IndexEntries:
         is_new: bool = False,
     ) -> list[WriteOperation]:
         """Return the writes that update the entries of `key` in the indexes `builds`."""
-        partition, bucket, name = split_storage_key(key)
-        rows, indexes = [build.row_of(key) for build in builds], [build.index for build in builds]
-        possible: list[set[bytes]] = [set() for _ in builds]
-        if record is not None:
+        if record is None:
+            possible = [Terms() for _ in builds]
+        else:
+            indexes = [build.index for build in builds]
             possible = possible_terms(indexes, key, record, pending_in(body), self._storage.pages.of(key))
         batch: list[WriteOperation] = []
-        pending = self._sync_of_record(key)
-        olds = [None] * len(rows) if is_new else self._engine.get_many(Space.META, rows)
-        for build, row, old, found in zip(builds, rows, olds, possible, strict=True):
-            terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
-            # If this row is damaged, the key's old entries stay. That is safe, because a query verifies each key it
-            # finds.
-            before = _decode_terms(raw) if old is not None and (raw := strip_checksum(old)) else set()
-            if terms != before:
-                prefix = build.entries_prefix(bucket)
-                for term in sorted(before - terms):
-                    batch.append((Space.META, entry := prefix + term + name, None))
-                    value = _ENTRY_VALUE_FORMAT.pack(partition, len(term))
-                    if remembers:
-                        self.removals.add(entry, value)
-                    if pending is not None:
-                        pending.removed_entries.append((entry, value))
-                for term in sorted(terms - before):
-                    batch.append((Space.META, prefix + term + name, _ENTRY_VALUE_FORMAT.pack(partition, len(term))))
-                batch.append((Space.META, row, add_checksum(msgspec.msgpack.encode(sorted(terms))) if terms else None))
+        for number, build in enumerate(builds):
+            if possible[number].has_array:
+                build.has_arrays = True
+            terms = [term for term in possible[number].found if len(term) <= TERM_BYTES_MAX]
+            terms.sort()
+            row = build.row_of(key)
+            old = None if is_new else self._engine.get(_META, row)
+            new = add_checksum(_encode_terms(terms)) if terms else None
+            if new != old:
+                # If the row is damaged, the key's old entries stay. That is safe, because a query verifies each key.
+                raw = None if old is None else strip_checksum(old)
+                batch += self._replace_entries(build, key, _decode_terms(raw) if raw else set(), terms, remembers)
+                batch.append((_META, row, new))
+        return batch
+
+    def _replace_entries(
+        self, build: IndexBuild, key: bytes, before: set[bytes], terms: list[bytes], remembers: bool
+    ) -> list[WriteOperation]:
+        partition, bucket, name = split_storage_key(key)
+        prefix = build.entries_prefix(bucket)
+        batch: list[WriteOperation] = [
+            (_META, prefix + term + name, _pack_entry_value(partition, len(term)))
+            for term in terms
+            if term not in before
+        ]
+        if before:
+            pending = self._sync_of_record(key)
+            for term in sorted(before.difference(terms)):
+                entry, value = prefix + term + name, _pack_entry_value(partition, len(term))
+                batch.append((_META, entry, None))
+                if remembers:
+                    self.removals.add(entry, value)
+                if pending is not None:
+                    pending.removed_entries.append((entry, value))
         return batch
 
     def without_expired(self, build: IndexBuild, bucket: bytes, entries: list[Entry]) -> list[Entry]:
@@ -303,7 +332,8 @@ class IndexEntries:
     def rebuild_if_clock_was_ahead(self, build: IndexBuild) -> None:
         """Rebuild the index if `without_expired` ran while the clock was far ahead, and may have removed live keys."""
         if self._last_pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
-            self.write([(Space.META, build.prefix + b"x", None), build.advance_to(b"")])
+            build.rewind_to(b"")
+            self.write([(Space.META, build.prefix + b"x", None), *build.progress_rows(self._level)])
             for listener in self.on_work:
                 listener()
 

@@ -29,6 +29,7 @@ from quorate.net.waits import Wait, admission
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.backfill import RECORDS_PER_OPERATION
+from quorate.node.queries.indexes.cover import Layouts
 from quorate.node.queries.indexes.coverage import complete, coverage_failure
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
@@ -44,8 +45,9 @@ STILL_BUILDING_TEXT: Final = (
 class Feeds(Component):
     """A node's part in change feeds: it asks the other members for their lists, and answers their requests."""
 
-    def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
+    def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries, layouts: Layouts) -> None:
         super().__init__(node)
+        self._layouts = layouts
         self._scanner = scanner
         self._index_entries = entries
         self._task = node.ports.tasks.add("feed-expiries", self._run_timers)
@@ -64,9 +66,8 @@ class Feeds(Component):
         if is_old and not all(one.has_all_deletes for one in answers.values() if one.status == Status.OK):
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
             return Failure("caller", f"{text}. {START_AGAIN_ADVICE}", code=Code.CURSOR_TOO_OLD)
-        failure = coverage_failure(
-            self._node, request.bucket, range(self._view.ring.partitions), answers, STILL_BUILDING_TEXT
-        )
+        layout = self._layouts.of(self._view.bucket(request.bucket), range(self._view.ring.partitions))
+        failure = coverage_failure(self._peers, layout, answers, STILL_BUILDING_TEXT)
         lists = {
             member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries), failure is not None)
             for member, answer in sorted(answers.items())

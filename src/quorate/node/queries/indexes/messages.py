@@ -2,27 +2,44 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from msgspec import Meta
 
-from quorate.base.limits import LIST_PAGE_KEYS_MAX
+from quorate.base.limits import LIST_PAGE_KEYS_MAX, MEMBERS_MAX
 from quorate.base.ranges import Bucket, Count, Hash, Partitions, Small
 from quorate.interface.feeds import FeedEntry, Position
 from quorate.interface.index_queries import Entry, IndexRange, Place
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.values.indexes.declarations import INDEXES_MAX
 
+ROUND_RANGES_MAX: Final = 256
+"""The most ranges in one `IndexAsk`."""
 
-class IndexReply(PeerReply, frozen=True, tag=131):
+_Entries = Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)]
+_Limit = Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+
+
+class IndexReply(PeerReply, frozen=True, tag=131, omit_defaults=True):
     """A replica's entries for an `IndexAsk`."""
 
     partitions: Partitions = []
     """The partitions that the sender has completely stored and indexed."""
-    entries: Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
+    entries: _Entries = []
     upto: Place = b""
     """The last position in the index that the sender has examined. Empty if there are no more entries."""
     building: bool = False
+    covers_arrays: bool = False
+    """True if the sender has also indexed the elements of arrays in `partitions`. This field and the following ones
+    are set since level 16."""
+    has_arrays: bool = False
+    """True if the sender has seen an array in the indexed field."""
+    has_oversized: bool = False
+    """See `EntriesPage.has_oversized`."""
+    further: Annotated[list[tuple[Small, _Entries, Place]], Meta(max_length=ROUND_RANGES_MAX)] = []
+    """(position in `IndexAsk.further`, entries, upto) for each further range that is not empty."""
+    further_answered: Small = 0
+    """The sender has listed this many of the further ranges, starting with the first."""
 
 
 class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
@@ -32,15 +49,38 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     index: Hash
     partitions: Partitions
     span: IndexRange
-    limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+    limit: _Limit
     removed_ms: Count = 0
     """The reply also lists the entries that were removed within this many milliseconds (`entries`)."""
+    further: Annotated[list[tuple[IndexRange, _Limit]], Meta(max_length=ROUND_RANGES_MAX)] = []
+    """More ranges, each with the limit of its whole page. Since level 16."""
 
     replies = (IndexReply,)
 
 
 class LocalIndexAsk(IndexAsk, frozen=True, tag=124):
     """An `IndexAsk` for a local read: the replica lists what it has stored, even without a leader or a vote."""
+
+
+class CollectReply(PeerReply, frozen=True, tag=138):
+    """The fields of the `EntriesPage` for a `CollectAsk`. Unless the status is `OK`, the worker asks the replicas."""
+
+    entries: _Entries = []
+    rest: IndexRange | None = None
+    members: Annotated[list[Count], Meta(max_length=MEMBERS_MAX)] = []
+    has_oversized: bool = False
+
+
+class CollectAsk(PeerRequest, frozen=True, tag=137):
+    """Passes a worker's `EntriesRequest` to the collector of its host (`collector`). Since level 16."""
+
+    bucket: Bucket
+    index: Hash
+    span: IndexRange
+    limit: _Limit
+    local: bool
+
+    replies = (CollectReply,)
 
 
 class IndexProgressReply(PeerMessage, frozen=True, tag=133):

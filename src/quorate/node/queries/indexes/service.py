@@ -19,11 +19,14 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.queries.indexes.backfill import Backfill
+from quorate.node.queries.indexes.collector import Collector
+from quorate.node.queries.indexes.cover import Layouts
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.expired_items import ExpiredItems
 from quorate.node.queries.indexes.feeds import Feeds
 from quorate.node.queries.indexes.lookup import IndexLookup
 from quorate.node.queries.indexes.messages import IndexProgressAsk, IndexProgressReply
+from quorate.node.queries.indexes.replica import IndexReplica
 from quorate.node.queries.listing.scanner import Scanner
 from quorate.values.indexes.declarations import FEED, Index, IndexChange, changed
 
@@ -48,8 +51,10 @@ class IndexService(Component):
         self._index_entries = IndexEntries(
             self._ports, self._view, node.storage, lambda key: sync_of_record(node.parts, key), on_disk_failed
         )
-        self._lookup = IndexLookup(node, scanner, self._index_entries)
-        self._feeds = Feeds(node, scanner, self._index_entries)
+        self._layouts = Layouts()
+        replica = IndexReplica(node, scanner, self._index_entries)
+        self._collector = Collector(node, IndexLookup(node, replica, self._layouts))
+        self._feeds = Feeds(node, scanner, self._index_entries, self._layouts)
         self._expired_items = ExpiredItems(node, self._index_entries)
         self.backfill = Backfill(node, self._index_entries)
         dispatch = self._peers.dispatch
@@ -62,6 +67,7 @@ class IndexService(Component):
         self._feeds.on_ring()
 
     def on_ring(self) -> None:
+        self._layouts.on_ring()
         try:
             self._index_entries.follow_ring()
         except StorageError as error:
@@ -81,7 +87,7 @@ class IndexService(Component):
         if request.only_if_reported and not self._expired_items.may_exist(request.index):
             reply(EntriesPage([], None))
         else:
-            run(self._lookup.page(request), reply)
+            run(self._collector.page(request), reply)
 
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
         run(self._feeds.lists(request), reply)
@@ -153,7 +159,8 @@ class IndexService(Component):
 
     def _partitions_done(self, bucket: bytes) -> dict[int, int]:
         builds, count = self._index_entries.builds, self._view.ring.partitions
-        return {one.id: builds[one.id].partitions_done(count) for one in self.declared(bucket) if one.id in builds}
+        present = [builds[one.id] for one in self.declared(bucket) if one.id in builds]
+        return {build.index.id: build.partitions_ready(count, self._view.level) for build in present}
 
     def _on_progress_ask(self, member: int, message: IndexProgressAsk, age_ms: float) -> None:
         self._ports.transport.send(member, IndexProgressReply(message.id, self._partitions_done(message.bucket)))

@@ -18,7 +18,7 @@ from quorate.data import paged_reads
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.membership import Join
-from quorate.node.queries.indexes import entries, lookup
+from quorate.node.queries.indexes import cover, entries, lookup
 from quorate.node.queries.indexes.builds import STATE_KEY_PREFIX
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, Commit
@@ -33,18 +33,9 @@ from tests.support.scenarios.indexed_bucket import (
     index_rows,
     list_indexes,
     put,
+    query_all_pages,
     until_ready,
 )
-
-
-def query_all_pages(cluster: MembershipCluster, *options: Any, node: int = 1) -> list[str]:
-    keys, cursor = [], ""
-    while True:
-        page = call(cluster, "KV.QUERY", "b", "n", *options, "CURSOR", cursor, node=node)
-        assert isinstance(page, list), page
-        keys, cursor = keys + [key.decode() for key in page[1]], page[0].decode()
-        if not cursor:
-            return keys
 
 
 def expected_index_entries(cluster: MembershipCluster) -> list[tuple[int, str]]:
@@ -91,8 +82,8 @@ def test_an_index_matches_a_full_scan_despite_node_kills_partitions_and_a_join(
         cluster.world.run(3_000)
         expected, node = expected_index_entries(cluster), rng.choice(cluster.running())
         assert expected
-        assert query_all_pages(cluster, "LIMIT", 5, node=node) == [key for _, key in expected]
-        within = [key for number, key in reversed(expected) if 0 <= number < 7]
+        assert query_all_pages(cluster, "LIMIT", 5, node=node) == list(dict.fromkeys(key for _, key in expected))
+        within = list(dict.fromkeys(key for number, key in reversed(expected) if 0 <= number < 7))
         assert query_all_pages(cluster, "FROM", 0, "TO", 7, "REV", "LIMIT", 3, node=node) == within
 
     work()
@@ -132,13 +123,14 @@ def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
     assert isinstance(call(cluster, "KV.QUERY", "b", "n", node=3), ReplyError)
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize("remembered_bytes", [1 << 20, 0])
 def test_an_index_query_finds_a_key_that_moves_backwards_between_pages(
     monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     """If the replicas no longer have the key's former index entry, the page ends before its second listing."""
     monkeypatch.setattr(entries, "KEPT_BYTES_MAX", remembered_bytes)
-    monkeypatch.setattr(lookup, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
+    monkeypatch.setattr(cover, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
     cluster = MembershipCluster(3)
     create_index(cluster)
     for number, key in enumerate(KEYS[:5], start=1):
@@ -220,7 +212,7 @@ def test_an_index_lists_a_key_under_the_term_of_each_sibling() -> None:
     create_index(cluster)
     for number in (1, 2):
         call(cluster, "KV.PUT", "b:k", json.dumps({"n": number}), "CTX", "")
-    assert query_all_pages(cluster, "EQ", 1) == query_all_pages(cluster, "EQ", 2) == ["k"]
+    assert query_all_pages(cluster, "EQ", 1) == query_all_pages(cluster, "EQ", 2) == query_all_pages(cluster) == ["k"]
 
 
 @pytest.mark.parametrize(("step", "shown"), [(Commit, 1), (Apply, 2)])
