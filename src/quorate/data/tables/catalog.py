@@ -1,6 +1,7 @@
 """Creates, finds, changes and deletes tables.
 
-Requests for items use a cached description, which is valid for `DESCRIPTION_LEASE_MS` and for one epoch of the bucket.
+Requests for items use a cached description, which is valid for `DESCRIPTION_LEASE_MS`, for one epoch of the bucket,
+and until the ring declares other indexes for it.
 
 Creating and deleting a table are visible at every node when they return. Deleting ends the bucket's epoch, which
 invalidates all caches. No node caches that a table is absent. A majority of the nodes learns of a table's bucket before
@@ -42,6 +43,7 @@ from quorate.metadata.bucket_epochs import Author
 from quorate.metadata.placement.regions import largest_region_size
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.metadata.undo import FEW_KEYS
+from quorate.values.indexes.declarations import Index
 
 _CACHED_TABLES_MAX: Final = 2_500
 _BUCKET_CHANGE_ATTEMPTS: Final = 20
@@ -55,6 +57,8 @@ class _CachedDescription(NamedTuple):
     read_ms: float
     epoch: int
     """From `UndoAdmin.live_since`."""
+    indexes: tuple[Index, ...]
+    """The indexes that the ring declared before the description was read."""
 
 
 class Catalog:
@@ -105,16 +109,19 @@ class Catalog:
 
     def _is_cache_current(self, session: Session, lease: _CachedDescription) -> bool:
         is_recent = session.database.clock.monotonic_ms() - lease.read_ms < limits.DESCRIPTION_LEASE_MS
-        return is_recent and lease.epoch == self.node.admin.undo.live_since(lease.table.bucket)
+        node, bucket = self.node, lease.table.bucket
+        is_live = lease.epoch == node.admin.undo.live_since(bucket)
+        return is_recent and is_live and lease.indexes == node.indexes.declared(bucket)
 
     async def find(self, session: Session, name: str) -> Table | None:
         """Read a table's current description from its replicas, and cache it. Returns None if the table is absent."""
         read_ms, epoch = session.database.clock.monotonic_ms(), self.node.admin.undo.live_since(bucket_of(name))
+        declared = self.node.indexes.declared(bucket_of(name))
         table = await self.read(session, bucket_of(name))
         if table is None or len(self._cached_by_name) > _CACHED_TABLES_MAX:
             self._cached_by_name.pop(name if table is None else next(iter(self._cached_by_name)), None)
         if table is not None and (name not in self._cached_by_name or self._cached_by_name[name].read_ms <= read_ms):
-            self._cached_by_name[name] = _CachedDescription(table, read_ms, epoch)
+            self._cached_by_name[name] = _CachedDescription(table, read_ms, epoch, declared)
         return table
 
     async def describe(self, session: Session, name: str) -> Table:
@@ -304,7 +311,8 @@ class Catalog:
         """Replace a table's description by the result of `change`, which may run repeatedly or raise `TableError`."""
         key = (bucket_of(name), DESCRIPTION_KEY)
         require(session.account, Need.WRITE, key[0])
-        await self.describe(session, name)
+        before = await self.describe(session, name)
+        declared = self.node.indexes.declared(key[0])
 
         async def body(inside: Session) -> Table:
             table = change(_require_table(await self.read(inside, key[0]), name))
@@ -314,6 +322,8 @@ class Catalog:
         table = await transact(session, [key], body)
         self._cached_by_name.pop(name, None)
         await self.declare_indexes(table.bucket, table)
+        if len(table.indexes) < len(before.indexes) and self.node.indexes.declared(key[0]) == declared:
+            await session.pause(limits.SETTLING_MS)  # No ring invalidates the caches, so wait until they expire.
         return table
 
     async def delete(self, session: Session, name: str, table_id: str) -> Table:

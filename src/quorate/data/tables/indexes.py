@@ -75,18 +75,22 @@ async def read_page(
     segment: tuple[int, int] = (0, 1),
 ) -> reads.Page:
     """Read the first items in a range of an index, in its order. `partition_key` is None for a scan."""
+    declared = [one for one in node.indexes.declared(table.bucket) if one.name == index.name]
     collection = table.collection_prefix(comparable_bytes(partition_key)) if index.local and partition_key else b""
-    for declared in filter(_index_declaration(index).is_like, node.indexes.declared(table.bucket)):
+    for usable in filter(_index_declaration(index).is_like, declared):
         end = places.prefix + places.stop if places.stop else places.prefix and prefix_end(places.prefix)
         span = IndexRange(places.prefix + places.start, end, reverse)
         walk = IndexWalk(
-            session, node, table.bucket, declared, span, slot_of_tag(table.bucket, collection), False, segment
+            session, node, table.bucket, usable, span, slot_of_tag(table.bucket, collection), False, segment
         )
         try:
             return await ListedItems(session, table, walk).page(index, reverse, limit)
         except Failed as error:
             if error.failure.kind == "overloaded" or not session.connected:
                 raise
+    if any(one not in node.indexes.declared(table.bucket) for one in declared):
+        # The replicas have sent a newer ring, so `table` is outdated.
+        raise Failed(Failure("unavailable", f"index '{index.name}' was deleted during the request; try again"))
     source = reads.query(session, table, KeyRange(collection)) if collection else reads.scan(session, table, segment)
     return await reads.read_page(session, _SortedSource(source, table, index, places, reverse), table, index, limit)
 

@@ -12,6 +12,7 @@ import pytest
 
 from quorate.data import indexes as index_queries
 from quorate.data.indexes import IndexWalk
+from quorate.data.tables import indexes as table_indexes
 from quorate.node.queries.listing.messages import Scan
 from quorate.values.indexes.declarations import IndexChange
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, index, item, values
@@ -262,3 +263,31 @@ def test_every_node_finds_an_index_that_was_just_added(cluster: TableCluster) ->
     updates = [{"Create": index("by_g", "g")}]
     cluster.ask("UpdateTable", AttributeDefinitions=definitions, GlobalSecondaryIndexUpdates=updates)
     assert cluster.ask("Scan", 2, IndexName="by_g")["Count"] == 1
+
+
+@pytest.mark.parametrize("obstacle", ["", "node 2 misses the rings", "the ring cannot change"])
+def test_a_recreated_index_answers_nothing_from_its_predecessor(
+    cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
+    async def declare_nothing(*arguments: Any) -> None:
+        pass
+
+    cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_one", "g")])
+    cluster.ask("PutItem", Item=item(pk="old", g="x"))
+    cluster.ask("PutItem", Item=item(pk="new", h="x"))
+    cluster.world.run(3_000)
+    assert cluster.ask("Scan", 2, IndexName="by_one")["Items"] == [item(pk="old", g="x")]
+    if obstacle == "the ring cannot change":
+        monkeypatch.setattr(table_indexes, "declare_indexes", declare_nothing)
+    elif obstacle:
+        cluster.drops = lambda sender, target, message: target == 2
+    cluster.ask("UpdateTable", GlobalSecondaryIndexUpdates=[{"Delete": {"IndexName": "by_one"}}])
+    definitions = [{"AttributeName": "h", "AttributeType": "S"}]
+    updates = [{"Create": index("by_one", "h")}]
+    cluster.ask("UpdateTable", AttributeDefinitions=definitions, GlobalSecondaryIndexUpdates=updates)
+    cluster.drops = lambda sender, target, message: False
+    if obstacle == "node 2 misses the rings":
+        with pytest.raises(Refused, match="try again"):
+            cluster.ask("Scan", 2, IndexName="by_one")
+    for node in cluster.nodes:
+        assert cluster.ask("Scan", node, IndexName="by_one")["Items"] == [item(pk="new", h="x")]
