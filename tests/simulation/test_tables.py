@@ -24,3 +24,11 @@ def test_the_table_workload_passes_its_checks(seed: int) -> None:
 def test_the_table_workload_is_deterministic() -> None:
     options = SimOptions(workload="tables", seconds=2, nodes=3, regions=1)
     assert run(7, options) == run(7, options)
+
+
+@pytest.mark.parametrize("seed", tiers([1, 2, 3, 4, 5], default=1))
+@pytest.mark.extended
+def test_concurrent_queries_of_tags_miss_no_acknowledged_write(seed: int) -> None:
+    outcome = run(seed, SimOptions(workload="tables", seconds=6, features=("tags",)))
+    assert outcome.violations == []
+    assert outcome.operations["tags queried"]

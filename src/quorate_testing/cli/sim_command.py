@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import secrets
+from itertools import chain
 from pathlib import Path
 
 import click
@@ -29,6 +30,7 @@ from quorate_testing.sim.peak import requests as peak
 from quorate_testing.sim.runner.replay import parse_fault_ranges
 from quorate_testing.sim.runner.shrink import RUNS_MAX as SHRINK_RUNS_DEFAULT
 from quorate_testing.sim.runner.transcript import SUBJECTS
+from quorate_testing.sim.tables import tags
 from quorate_testing.sim.transactions import features as transactions
 
 RUNS_MAX = 1_000_000
@@ -48,15 +50,22 @@ def _parse_fault_kinds(_context: click.Context, _parameter: click.Parameter, tex
     return tuple(dict.fromkeys(kind for name in names for kind in KIND_GROUPS.get(name, (name,))))
 
 
+_FEATURES_BY_WORKLOAD = {
+    "mixed": mixed.FEATURES,
+    "transactions": transactions.FEATURES,
+    "tables": (tags.FEATURE,),
+    "peak": tuple(peak.KINDS),
+}
+
+
 def _parse_features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    return _parse_list(text, tuple(dict.fromkeys((*mixed.FEATURES, *transactions.FEATURES, *peak.KINDS))), "feature")
+    return _parse_list(text, tuple(dict.fromkeys(chain(*_FEATURES_BY_WORKLOAD.values()))), "feature")
 
 
 def _check_features(options: SimOptions) -> None:
-    known = {"mixed": mixed.FEATURES, "transactions": transactions.FEATURES, "peak": tuple(peak.KINDS)}
     for feature in options.features:
-        if feature not in known.get(options.workload, ()):
-            workload = next(name for name, features in known.items() if feature in features)
+        if feature not in _FEATURES_BY_WORKLOAD.get(options.workload, ()):
+            workload = next(name for name, features in _FEATURES_BY_WORKLOAD.items() if feature in features)
             raise click.UsageError(f"'{feature}' belongs to the {workload} workload; add --workload {workload}")
 
 
@@ -126,7 +135,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "--features",
     callback=_parse_features,
     metavar="A,B,…",
-    help="Parts of `mixed`, `transactions` or `peak`. By default each seed chooses.",
+    help="Parts of `mixed`, `transactions`, `tables` or `peak`. By default each seed chooses.",
 )
 @click.option(
     "--level",

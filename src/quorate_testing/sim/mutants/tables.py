@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from quorate.data.indexes import Hit, IndexWalk
 from quorate.data.tables import completions, streams, writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.transactions.attempts import Attempts
-from quorate.node.queries.indexes import unapplied_terms
+from quorate.net.dispatch import Dispatch
+from quorate.node.queries.indexes import replica, unapplied_terms
+from quorate.node.queries.indexes.collector import Collector
+from quorate.node.queries.indexes.cover import CoverGather
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
+from quorate.node.queries.indexes.messages import IndexReply
 from quorate.node.queries.listing.scanner import Scanner
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
@@ -17,6 +25,8 @@ from quorate_testing.sim.mutants.registry import mutant
 
 WITHOUT_FAULTS: Final = SimOptions(workload="tables", seconds=4, nodes=3, regions=1, faults=())
 WHY_THESE_OPTIONS: Final = "only this workload has tables, indexes and feeds"
+ONLY_TAGS: Final = SimOptions(workload="tables", seconds=8, regions=1, features=("tags",))
+WHY_ONLY_TAGS: Final = "only these clients send many concurrent queries of one index"
 
 
 @mutant("A transaction on a table commits its items one after the other.", ("bank",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
@@ -56,6 +66,66 @@ def a_condition_fails_on_a_local_copy(patches: Patches) -> None:
 @mutant("An index query waits for no write that is only in a tail.", ("index",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def an_index_query_ignores_the_tails(patches: Patches) -> None:
     patches.replace(unapplied_terms, "_terms_of_record", lambda index, key, body: set())
+
+
+@mutant("A lookup takes the result of a round that was sent before it began.", ("index",), ONLY_TAGS, WHY_ONLY_TAGS)
+def a_lookup_joins_a_sent_round(patches: Patches) -> None:
+    replies_by_range: dict[Any, list[Any]] = {}
+
+    def reply_to_all(key: Any, outcome: Any) -> None:
+        for reply in replies_by_range.pop(key):
+            reply(outcome)
+
+    def enqueue(self: Collector, lookup: Any) -> None:
+        request = lookup.request
+        key = self, request.index, request.span, request.limit, request.local
+        replies_by_range.setdefault(key, []).append(lookup.reply)
+        if len(replies_by_range[key]) == 1:
+            genuine(self, lookup._replace(reply=partial(reply_to_all, key)))
+
+    genuine = patches.replace(Collector, "_enqueue", enqueue)
+
+
+@mutant("A round counts a replica's reply to an earlier round.", ("index",), ONLY_TAGS, WHY_ONLY_TAGS)
+def a_round_counts_an_old_reply(patches: Patches) -> None:
+    def on_reply(self: Dispatch, member: int, message: Any, age_ms: float) -> None:
+        genuine(self, member, message, age_ms)
+        for later in list(self._pending_requests.values()) if type(message) is IndexReply else ():
+            if type(later) is CoverGather and later.id > message.id:
+                later.on_reply(member, message)
+
+    genuine = patches.replace(Dispatch, "on_reply", on_reply)
+
+
+@mutant("A replica waits only for the writes in a round's first range.", ("index",), ONLY_TAGS, WHY_ONLY_TAGS)
+def a_round_waits_for_one_range(patches: Patches) -> None:
+    def filter_for(self: Any, question: Any, index: Any) -> Any:
+        return genuine(self, replace(question, further=[]), index)
+
+    genuine = patches.replace(unapplied_terms.UnappliedTerms, "filter_for", filter_for)
+
+
+@mutant(
+    "A replica that has lost its disk answers index queries as if it had all entries.",
+    ("index",),
+    replace(ONLY_TAGS, seconds=20),
+    WHY_ONLY_TAGS,
+)
+def an_empty_disk_answers_an_index_query(patches: Patches) -> None:
+    patches.replace(replica, "complete", lambda node, scanner, build, stored, asked, is_local: asked)
+
+
+@mutant("An index query returns each listed key, whatever its value is.", ("index",), ONLY_TAGS, WHY_ONLY_TAGS)
+def an_index_query_verifies_no_hit(patches: Patches) -> None:
+    async def read_batch(self: IndexWalk, entries: Any) -> Any:
+        entries, hits = await genuine(self, entries)
+        for term, key in entries:
+            if key not in self._found_keys and self._request.span.contains(term + key):
+                self._found_keys.add(key)
+                hits.append(Hit(term + key, key, await self._session.get((self._request.bucket, key))))
+        return entries, hits
+
+    genuine = patches.replace(IndexWalk, "_read_batch", read_batch)
 
 
 @mutant("A range waits for no write that is only in a tail.", ("index",), WITHOUT_FAULTS, WHY_THESE_OPTIONS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -25,7 +26,7 @@ from quorate_testing.sim.base.value_sizes import ValueSizes
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.mixed.operator import Reply, Stuck
-from quorate_testing.sim.tables import ledger, profiles
+from quorate_testing.sim.tables import ledger, profiles, tags
 from quorate_testing.sim.tables.documents import Documents
 from quorate_testing.sim.tables.local_reads import LocalReads
 from quorate_testing.sim.tables.offers import Offers
@@ -40,6 +41,8 @@ DOCUMENT_SHARE: Final = 0.25
 """Share of the clients' operations that use the table of documents."""
 OFFER_SHARE: Final = 0.4
 """Share of the seeds whose table has a TTL, and of their operations that use it."""
+TAG_SHARE: Final = 0.3
+"""Share of the seeds that have the bucket of tagged documents, and of their operations that use it."""
 LOCAL_READ_SHARE: Final = 0.3
 """Share of the operations that are reads without `ConsistentRead`, if there are several regions."""
 FEED_POLL_MEAN_MS: Final = 300
@@ -60,7 +63,7 @@ class _StoredNames:
 class TableLoad(Bursts):
     """The clients of the tables workload."""
 
-    def __init__(self, cluster: Cluster, streams: Streams, trace: Trace, clients: int) -> None:
+    def __init__(self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, has_only_tags: bool) -> None:
         rng = streams.stream("tables")
         super().__init__(cluster, streams, trace, clients, Table(lambda: cluster.loop.now_us), rng)
         self.ports = TablePorts(cluster, trace, streams.stream("servers"), self._on_transaction)
@@ -72,6 +75,10 @@ class TableLoad(Bursts):
         self.offers: Offers | None = None
         if streams.stream("offers").chance(OFFER_SHARE):
             self.offers = Offers(self.ports, self.table, self._slowest_wall_ms)
+        self.tags: tags.Tags | None = None
+        self._tag_share = 1.0 if has_only_tags else TAG_SHARE
+        if streams.stream("tags").chance(self._tag_share):
+            self.tags = tags.Tags(self.ports, self.table)
         self.local_reads: LocalReads | None = None
         if cluster.layout.regions:
             self.local_reads = LocalReads(self.ports, self.table)
@@ -98,6 +105,8 @@ class TableLoad(Bursts):
             take_turn = self.local_reads.take_turn
         if rng.chance(DOCUMENT_SHARE):
             take_turn = self.documents.take_turn
+        if self.tags and rng.chance(self._tag_share):
+            take_turn = self.tags.take_turn
         self.begin(take_turn(SeededRng(rng.below(1 << 31))), done)
 
     def touch(self, key: str, rng: SeededRng) -> None:
@@ -140,7 +149,8 @@ class TableSimulation(Phases[TableLoad]):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         # Leave out the fault that skips days, because streams and feed cursors expire after a day.
         faults = tuple(kind for kind in options.faults if kind != DAYS)
-        super().__init__(seed, replace(options, faults=faults), transcript, TableLoad)
+        load = partial(TableLoad, has_only_tags=tags.FEATURE in options.features)
+        super().__init__(seed, replace(options, faults=faults), transcript, load)
 
     def boot(self) -> None:
         for number in self.cluster.machines:
@@ -155,6 +165,11 @@ class TableSimulation(Phases[TableLoad]):
             self._await_operator_requests()
         for change in (feed_change(ledger.BUCKET, True), self.load.profiles.index_declarations):
             self._declare_indexes(change)
+        if self.load.tags:
+            self._operator.set_bucket(tags.BUCKET.decode(), conflicts="none")
+            self._await_operator_requests()
+            self.wait(self._is_cluster_settled, "the bucket of tags was not converted")
+            self._declare_indexes(tags.DECLARATION)
 
     def _declare_indexes(self, change: IndexChange) -> None:
         def give(node: Node, reply: Reply) -> None:
@@ -184,6 +199,8 @@ class TableSimulation(Phases[TableLoad]):
         self._retry_until_done(self.load.ledger.audit, "the table cannot be read")
         self._retry_until_done(self.load.documents.audit, "the documents cannot be read")
         self._retry_until_done(self.load.profiles.audit, "the profiles cannot be read")
+        if self.load.tags:
+            self._retry_until_done(self.load.tags.query, "the tags cannot be queried")
         self._check_no_intents_remain()
 
     def _retry_until_done(self, attempt: Callable[[SeededRng], Operation[bool]], problem: str) -> None:
