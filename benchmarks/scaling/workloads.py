@@ -171,7 +171,7 @@ WORKLOADS = {
     "PutItem": Workload(Application.put_item, Application.create_table),
     "MULTI of two keys": Workload(Application.transfer, conflicts="none", clients=48),
     "PUBLISH": Workload(Application.publish, Application.subscribe, clients=48),
-    "index query": Workload(Application.query, Application.create_index, clients=4),
+    "index query": Workload(Application.query, Application.create_index),
     "16 databases": Workload(Application.set_in_database, Application.use_databases, as_redis=True),
     "Celery job": Workload(Application.celery_job, as_redis=True, clients=4),
 }

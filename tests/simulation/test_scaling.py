@@ -4,6 +4,7 @@ from functools import cache
 
 import pytest
 from benchmarks.scaling.hosts import Shape
+from benchmarks.scaling.index_queries import IndexedTable, Load
 from benchmarks.scaling.requests import measure
 from benchmarks.scaling.simulated_hosts import SimulatedHosts
 from benchmarks.scaling.workloads import WORKLOADS, Application
@@ -55,6 +56,13 @@ def test_leaders_share_the_requests_and_still_batch_them(cost_of, name, messages
     small, large = cost_of(name, 1), cost_of(name, workers)
     assert large.messages <= messages_max
     assert small.busiest_us / large.busiest_us >= workers / 2
+
+
+@pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])
+def test_concurrent_index_queries_share_their_messages(workers):
+    table = IndexedTable(SimulatedHosts(Shape(3, workers), is_timed=False))
+    assert table.measure(Load(hits=1, clients=48 * workers)).messages <= 8
+    assert table.measure(Load(hits=1_000, clients=1)).messages <= 300
 
 
 def test_a_worker_spends_its_comparisons_on_the_members_that_share_its_partitions():
