@@ -128,6 +128,39 @@ def test_every_kind_of_change_is_followed_and_the_end_reads_few_keys(start_redis
         assert copy.hpexpiretime("fields", "a", "b") == redis.hpexpiretime("fields", "a", "b")
 
 
+@pytest.mark.slow
+def test_changes_are_followed_into_always_writable_buckets(start_redis, make_cluster, tmp_path):
+    (redis, port), importer = start_redis(), Importer(make_cluster(3, patient=True), tmp_path)
+    copy = connect(importer.port)
+
+    def send(*commands):
+        for command in commands:
+            redis.execute_command(*command.split())
+
+    send("SET text a", "SET number 1", "HSET hash a 1 b 2", "SADD set a b", "ZADD zset 1 a 2 b", "SET retyped a")
+    send("SET gone a", "SET mortal a EX 9000", "HSET session a 1", "EXPIRE session 9000", "SET shared a")
+    importer.start(f"redis://127.0.0.1:{port}")
+    try:
+        for number in range(3):
+            send(
+                "APPEND text b",
+                "INCR number",
+                f"HSET hash {number} 1",
+                f"ZINCRBY zset {number} a",
+                f"SET last {number}",
+            )
+            eventually("the changes arrive", lambda: copy.get("last") == redis.get("last"))
+        send("HDEL hash a", "SREM set a", "DEL gone retyped", "SADD retyped a", "PERSIST mortal", "EXPIRE session 5000")
+        copy.set("shared", "of a client")
+        send("SET shared b", "RPUSH queue a")
+    finally:
+        code, result = importer.finish()
+    rejects = (tmp_path / result["rejects_file"]).read_text().splitlines()
+    assert (code, sorted(json.loads(line)["key"] for line in rejects)) == (1, ["queue", "shared"])
+    assert copy.get("shared") == b"of a client" and not copy.exists("queue")
+    assert contents(copy, [b"shared"]) == contents(redis, [b"queue", b"shared"])
+
+
 @pytest.mark.parametrize(
     "gap",
     [

@@ -21,17 +21,13 @@ from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable_line
-from quorate.cli.import_export.journal import ImportSettings
 from quorate.cli.import_export.redis.change_feed import PING_INTERVAL_S, ChangeFeed
 from quorate.cli.import_export.redis.console import Console
 from quorate.cli.import_export.redis.copied_keys import Batch
-from quorate.cli.import_export.redis.copier import KEYS_PER_REQUEST, Copier, Retrier
-from quorate.cli.import_export.redis.import_journal import Journal
-from quorate.cli.import_export.redis.import_options import RedisOptions
-from quorate.cli.import_export.redis.import_report import Result, copy_libraries
-from quorate.cli.import_export.redis.mirror import Mirror, Updated
-from quorate.cli.import_export.redis.servers import Server
-from quorate.cli.import_export.redis.source import Address, Source, wait_for_primary
+from quorate.cli.import_export.redis.copier import Copier, Retrier
+from quorate.cli.import_export.redis.mirror import Updated
+from quorate.cli.import_export.redis.move import Move
+from quorate.cli.import_export.redis.source import Address, wait_for_primary
 
 QUIET_S: Final = 0.5
 """The import ends only when no key has changed for this long, so that it notices writers that still run."""
@@ -44,30 +40,17 @@ SAMPLED_KEYS: Final = 100
 
 
 class Follower:
-    """Follows `source` until Ctrl-C. The journal then has the keys that differ."""
+    """Follows Redis until Ctrl-C. The journal then has the keys that differ."""
 
-    def __init__(
-        self,
-        source: Source,
-        targets: dict[int, Server],
-        journal: Journal,
-        settings: ImportSettings,
-        options: RedisOptions,
-        result: Result,
-        console: Console,
-    ) -> None:
-        self._source = source
-        self._targets = targets
-        self._feeds: dict[Address, ChangeFeed] = {}
-        self._journal = journal
-        self._copied = journal.copied
-        self._options = options
-        self._result = result
+    def __init__(self, move: Move, console: Console) -> None:
+        self._move = move
         self._console = console
-        self._patience_s = settings.patience_s
-        self._batch_size = settings.concurrency * KEYS_PER_REQUEST
-        self._retrier = Retrier(tuple(shard.server for shard in source.shards), settings.patience_s)
-        self._mirror = Mirror(journal.copied, options, result)
+        self._source = source = move.source
+        self._copied = move.journal.copied
+        self._mirror = move.mirror
+        self._patience_s = move.settings.patience_s
+        self._retrier = Retrier(tuple(shard.server for shard in source.shards), self._patience_s)
+        self._feeds: dict[Address, ChangeFeed] = {}
         self._copiers: dict[tuple[Address, int], Copier] = {}
         """One for each database that has had keys, at each primary."""
         self._swaps = self._retrier.request(source.count_swaps)
@@ -85,12 +68,12 @@ class Follower:
         self._console.is_following = True
         with ExitStack() as stack:
             stack.callback(self._console.clear)
-            is_selected = self._options.selection.matches_in_any_database
+            is_selected = self._move.options.selection.matches_in_any_database
             for address in self._source.primaries:
                 feed = ChangeFeed(self._source.new_server(address), self._patience_s, is_selected)
                 self._feeds[address] = stack.enter_context(closing(feed))
             self._copy_all()
-            self._journal.note_all_copied(self._source.shards)
+            self._move.journal.note_all_copied(self._source.shards)
             self._keep_up()
             self._finish()
 
@@ -99,7 +82,7 @@ class Follower:
         self._survey()
         self._compare_all()
         self._complete_s = began_s
-        self._copy_libraries()
+        self._move.copy_libraries(self._copiers.values())
         self._catch_up()
         self._console.say(
             f"copied {self._copied.count} keys, and following Redis. To finish, stop its writers, and press Ctrl-C"
@@ -132,13 +115,13 @@ class Follower:
                 )
             time.sleep(max(0.0, self._changed_s + QUIET_S - time.monotonic()))
         self._retrier.request(self._source.check_slots)
-        self._copy_libraries()
+        self._move.copy_libraries(self._copiers.values())
 
     def _is_final(self) -> bool:
         """Check what notices do not cover, and then the notices. True if no key has changed for `QUIET_S`."""
         began_s = time.monotonic()
         self._catch_up(began_s)
-        for copier, keys in self._with_copiers(self._copied.batches(self._batch_size, only_unsettled=True)):
+        for copier, keys in self._with_copiers(self._copied.batches(self._move.batch_size, only_unsettled=True)):
             self._reconcile(copier, keys)
         self._check_sample()
         self._catch_up(time.monotonic())
@@ -171,9 +154,9 @@ class Follower:
         self._survey()  # After the notices, so that it shows each database that they may concern.
         for (address, _), copier in self._copiers.items():
             names = sorted(changes[address].names)
-            for at in range(0, len(names), self._batch_size):
+            for at in range(0, len(names), self._move.batch_size):
                 # At the end, an expiry or a PFCOUNT must not count as a write.
-                updated = self._update(copier, names[at : at + self._batch_size], self._console.is_finishing)
+                updated = self._update(copier, names[at : at + self._move.batch_size], self._console.is_finishing)
                 self._note_changes([*updated.changed, *updated.differing], taken_s)
         return min(one.complete_s for one in changes.values())
 
@@ -182,21 +165,19 @@ class Follower:
         # SWAPDB comes first, so that the list of databases is never older than the swap that it must cover.
         if (swaps := self._retrier.request(self._source.count_swaps)) != self._swaps:
             self._swaps, self._gap = swaps, "Redis has run SWAPDB"
-        shards, self._result.other_databases = self._retrier.request(self._source.survey)
+        shards, self._move.result.other_databases = self._retrier.request(self._source.survey)
         used = {self._source.database or 0, *self._copied.databases}
         for shard in shards:
             if shard.keys or shard.database in used:
-                self._copiers[shard.address, shard.database] = Copier(
-                    shard, self._targets[shard.database], self._patience_s
-                )
+                self._copiers[shard.address, shard.database] = self._move.copier(shard)
 
     def _compare_all(self) -> None:
-        for copier, keys in self._with_copiers(self._copied.batches(self._batch_size)):
+        for copier, keys in self._with_copiers(self._copied.batches(self._move.batch_size)):
             self._note_changes(self._mirror.remove_deleted(copier, keys), time.monotonic())
             self._show()
             self._relieve_feeds()
         for place in list(self._copiers):
-            for keys in self._mirror.pages(self._copiers[place], self._batch_size):
+            for keys in self._mirror.pages(self._copiers[place], self._move.batch_size):
                 self._reconcile(self._copiers[place], keys)
                 self._relieve_feeds()
 
@@ -228,11 +209,6 @@ class Follower:
         for database, keys in batches:
             for shard, own in self._source.by_shard(database, keys):
                 yield self._copiers[shard.address, database], own
-
-    def _copy_libraries(self) -> None:
-        database = self._source.database or 0
-        primaries = [one for one in self._copiers.values() if one.shard.database == database]
-        copy_libraries(primaries, self._journal, self._options.overwrites, self._result)
 
     def _show(self) -> None:
         if self._complete_s is None:

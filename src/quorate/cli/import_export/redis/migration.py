@@ -30,12 +30,12 @@ from quorate.cli.import_export.journal import (
     check_output_paths,
 )
 from quorate.cli.import_export.redis.console import Console, open_console
-from quorate.cli.import_export.redis.copier import ABSENT, KEYS_PER_REQUEST, Copier
+from quorate.cli.import_export.redis.copier import ABSENT, Copier
 from quorate.cli.import_export.redis.follower import Follower
-from quorate.cli.import_export.redis.import_journal import Journal, Position, cursor_name, open_journal
+from quorate.cli.import_export.redis.import_journal import Position, cursor_name, open_journal
 from quorate.cli.import_export.redis.import_options import NameSelection, RedisOptions
-from quorate.cli.import_export.redis.import_report import Report, Result, copy_libraries, print_summary
-from quorate.cli.import_export.redis.mirror import Mirror
+from quorate.cli.import_export.redis.import_report import Report, print_summary
+from quorate.cli.import_export.redis.move import Move
 from quorate.cli.import_export.redis.servers import Command, Server
 from quorate.cli.import_export.redis.source import Shard, Source, wait_for_primary
 from quorate.cli.output.tables import progress_bar, show_message
@@ -75,11 +75,12 @@ def _run_import(url: str, tls: RedisTls, settings: ImportSettings, options: Redi
             stack.callback(target.close)
         report = Report(stack.enter_context(open_rejects_file(rejects_path)))
         try:
-            migration = _Migration(source, targets, journal, settings, options, report.result)
+            move = Move(source, targets, journal, settings, options, report.result)
+            migration = _Migration(move)
             if not options.overwrites:
                 migration.refuse_flushed_source()
             if options.follows:
-                Follower(source, targets, journal, settings, options, report.result, console).run()
+                Follower(move, console).run()
             else:
                 migration.run()
         except Unavailable as error:
@@ -122,24 +123,13 @@ def open_rejects_file(path: Path) -> IO[str]:
 
 
 class _Migration:
-    def __init__(
-        self,
-        source: Source,
-        targets: dict[int, Server],
-        journal: Journal,
-        settings: ImportSettings,
-        options: RedisOptions,
-        result: Result,
-    ) -> None:
-        self._source = source
-        self._journal = journal
-        self._options = options
-        self._mirror = Mirror(journal.copied, options, result)
-        self._batch_size = settings.concurrency * KEYS_PER_REQUEST
-        self._copiers_by_shard = {
-            shard: Copier(shard, targets[shard.database], settings.patience_s) for shard in source.shards
-        }
-        self._result = result
+    def __init__(self, move: Move) -> None:
+        self._move = move
+        self._source = move.source
+        self._journal = move.journal
+        self._mirror = move.mirror
+        self._result = move.result
+        self._copiers_by_shard = {shard: move.copier(shard) for shard in move.source.shards}
 
     def refuse_flushed_source(self) -> None:
         """Raise `CallerError` if a database has lost all keys since the last run, so that only their copies exist."""
@@ -180,12 +170,7 @@ class _Migration:
         for shard in shards:
             self._copiers_by_shard[shard].check_source()
         self._check_databases(shards)
-        self._copy_libraries()
-
-    def _copy_libraries(self) -> None:
-        database = self._source.database or 0
-        primaries = [copier for shard, copier in self._copiers_by_shard.items() if shard.database == database]
-        copy_libraries(primaries, self._journal, self._options.overwrites, self._result)
+        self._move.copy_libraries(self._copiers_by_shard.values())
 
     def _check_databases(self, copied: list[Shard]) -> None:
         missed = self._source.used_databases() - {(shard.address, shard.database) for shard in copied}
@@ -201,7 +186,7 @@ class _Migration:
         position, copier = self._journal.position, self._copiers_by_shard[shard]
         name = cursor_name(shard)
         while (cursor := position.cursors.get(name, "0")) is not None:
-            following, keys = self._mirror.scan(copier, cursor, self._batch_size)
+            following, keys = self._mirror.scan(copier, cursor, self._move.batch_size)
             position.copied += self._mirror.copy_new(copier, keys)
             position.cursors[name] = None if following == "0" else following
             if keys or following == "0":
@@ -209,7 +194,7 @@ class _Migration:
             show(position.copied, f"{position.copied} keys copied")
 
     def _copied_batches(self, first_database: int = 0) -> Iterator[tuple[Copier, list[bytes]]]:
-        for database, keys in self._journal.copied.batches(self._batch_size, first_database=first_database):
+        for database, keys in self._journal.copied.batches(self._move.batch_size, first_database=first_database):
             for shard, own in self._source.by_shard(database, keys):
                 yield self._copiers_by_shard[shard], own
 
@@ -220,7 +205,7 @@ class _Migration:
 
     def _compare_shard(self, shard: Shard, show: Callable[[float, str], None]) -> None:
         result, copier = self._result, self._copiers_by_shard[shard]
-        for keys in self._mirror.pages(copier, self._batch_size):
+        for keys in self._mirror.pages(copier, self._move.batch_size):
             self._mirror.update(copier, keys, compares_first=True)
             result.compared += len(keys)
             show(result.compared, f"{result.compared} keys compared")
