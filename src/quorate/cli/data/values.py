@@ -19,7 +19,7 @@ from quorate.base.errors import CallerError, ConditionNotMet, QuorateError, Wron
 from quorate.base.keyspace import canonical_name, check_tag, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.plain_text import printable, quote_operands
-from quorate.cli.common.options import Duration, bucket_bytes, key_bytes, timeout_option, write_bytes
+from quorate.cli.common.options import Duration, bucket_bytes, key_bytes, stack_decorators, timeout_option, write_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
@@ -37,6 +37,7 @@ _COLLECTION_BY_REDIS_TYPE = {
     b"stream": "stream",
 }
 
+key_arguments = stack_decorators(click.argument("bucket"), click.argument("key", required=False, metavar="KEY"))
 w_option = click.option(
     "--w", type=click.IntRange(min=1), help="Replicas that must acknowledge.  [default: the bucket's w]"
 )
@@ -56,8 +57,7 @@ if_context_option = click.option(
     "  CONTEXT=$(quorate put carts alice merged --context $CONTEXT)\n"
     "  quorate put names ada 'user 1' --if-absent",
 )
-@click.argument("bucket")
-@click.argument("key", required=False, metavar="KEY")
+@key_arguments
 @click.argument("value", required=False)
 @click.option("--file", "source", type=click.File("rb"), help="Read the value from a file, or - for stdin.")
 @context_option
@@ -132,8 +132,7 @@ def _collection_type_of(link: Link, name: bytes) -> str | None:
     epilog="\b\nExamples:\n  quorate get carts alice\n  quorate get photos cat > cat.jpg\n"
     "  quorate get carts alice --json | jq -r .context",
 )
-@click.argument("bucket")
-@click.argument("key", required=False, metavar="KEY")
+@key_arguments
 @click.option("--r", type=click.IntRange(min=1), help="Replicas that must answer.  [default: the bucket's r]")
 @timeout_option
 @node_options

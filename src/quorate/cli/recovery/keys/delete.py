@@ -6,7 +6,7 @@ import click
 
 from quorate.cli.common.options import timeout_option, yes_option
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.data.values import context_option, delete_key, if_context_option, w_option
+from quorate.cli.data.values import context_option, delete_key, if_context_option, key_arguments, w_option
 from quorate.cli.exit_codes import OK
 from quorate.cli.selection.options import KeyOptions, key_options
 
@@ -16,8 +16,7 @@ from quorate.cli.selection.options import KeyOptions, key_options
     epilog="\b\nExamples:\n  quorate delete carts alice\n  quorate delete carts alice --context $CONTEXT\n"
     "  quorate delete carts --prefix test- --dry-run\n  quorate delete dynamodb.orders --key c7",
 )
-@click.argument("bucket")
-@click.argument("key", required=False, metavar="KEY")
+@key_arguments
 @context_option
 @if_context_option
 @w_option
