@@ -95,6 +95,20 @@ class Segment(NamedTuple):
     description: Description
     name: str = ""
 
+    @property
+    def is_opening(self) -> bool:
+        return self.description.origin is not None
+
+    @property
+    def follows_s(self) -> int:
+        """The mark after which its changes were made."""
+        origin = self.description.origin
+        return self.after_s if origin is None else origin.second
+
+    def first_second_with(self, mark_s: int) -> int:
+        """Return the first second that has its changes up to `mark_s`. A run's first mark stands for no second."""
+        return mark_s + 1 if self.is_opening else mark_s
+
 
 class Span(msgspec.Struct, frozen=True):
     """Consecutive seconds that one node can restore, including both ends."""
@@ -122,7 +136,7 @@ class NodeHistory:
         """For each run, its series of segments without a gap."""
         for segment in sorted(segments, key=lambda one: (one.after_s, -one.last_s)):
             run = segment.description.run
-            if segment.description.origin is not None:
+            if segment.is_opening:
                 self._openings[run] = segment
                 continue
             stretches = self._stretches.setdefault(run, [])

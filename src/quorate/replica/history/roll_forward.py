@@ -46,11 +46,10 @@ def replay(store: ReplayedStore, route: Route, second: int, steps_of: Callable[[
     ends = {origin.run: origin.second for origin in origins if origin is not None}
     for segment in route.segments:
         end_s = min(segment.last_s, ends.get(segment.description.run, second))
-        opens = segment.description.origin is not None
-        if reached_s >= end_s and not opens:
+        if reached_s >= end_s and not segment.is_opening:
             continue
         for step in steps_of(segment):
-            if opens or step.second > reached_s:
+            if segment.is_opening or step.second > reached_s:
                 store.apply(step.ranges, step.rows)
                 reached_s = step.second
             if reached_s >= end_s:

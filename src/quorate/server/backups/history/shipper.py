@@ -141,7 +141,7 @@ class Shipper:
         history = self._order.setting.id
         own = [one for one in self._segments if one.description.standing.history == history]
         self._spans = NodeHistory(own, self._bases).spans()
-        self._archived_s = max((one.last_s for one in own if one.description.origin is None), default=0)
+        self._archived_s = max((one.last_s for one in own if not one.is_opening), default=0)
 
     def _upload_segment(self, file: Path) -> None:
         parsed = parse_segment_name(file.name)

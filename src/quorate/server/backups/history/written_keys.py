@@ -7,7 +7,6 @@ from contextlib import closing
 from pathlib import Path
 
 from quorate.base.keyspace import bucket_name, split_storage_key
-from quorate.interface.backups.history import Segment
 from quorate.replica.history.roll_forward import records_in
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.moments import Catalog
@@ -22,23 +21,13 @@ def written_keys(
     """Yield each key whose record may differ between two seconds, often several times. The history must cover all
     seconds in between. Raises `DamagedRecord`."""
     for folder, found in catalog.segments.items():
-        # A backup begins a run. Its opening has the writes since the last mark, although it bears that mark's second.
-        segments = [one for one in found if one.last_s + _opens(one) > after_s and _follows_s(one) < last_s]
+        segments = [one for one in found if one.first_second_with(one.last_s) > after_s and one.follows_s < last_s]
         with closing(SegmentReader(catalog.files, folder, keys, scratch, segments)) as reader:
             for segment, step in ((one, step) for one in segments for step in reader.steps(one)):
-                for stored_key, body in records_in(step) if step.second + _opens(segment) > after_s else ():
+                for stored_key, body in records_in(step) if segment.first_second_with(step.second) > after_s else ():
                     yield from _keys_decided_by(stored_key, body)
                 if step.second >= last_s:
                     break
-
-
-def _opens(segment: Segment) -> bool:
-    return segment.description.origin is not None
-
-
-def _follows_s(segment: Segment) -> int:
-    origin = segment.description.origin
-    return segment.after_s if origin is None else origin.second
 
 
 def _keys_decided_by(stored_key: bytes, body: bytes) -> Iterator[KeyName]:
