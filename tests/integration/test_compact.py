@@ -40,6 +40,24 @@ def test_compact_frees_the_space_of_deleted_values_and_keeps_the_rest(make_clust
     assert cluster.cli("compact", "n9").returncode != 0
 
 
+@pytest.mark.slow
+def test_compact_exits_with_9_while_deleted_values_may_wait_for_the_history(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    cluster, backups = make_cluster(1, patient=True), tmp_path / "backups"
+    cluster.output("backup", str(backups), "--history")
+    backups.rename(tmp_path / "unmounted")
+    cluster.output("put", "customers", "c7", "personal")
+    cluster.output("delete", "customers", "c7")
+    with Link(cluster.address()) as link:
+        eventually("the outage is reported", lambda: link.document("KV.BACKUP", "SHIP")["history"]["problem"])
+        document = cluster.document("compact", code=9)
+        assert not document["complete"] and "history" in document["nodes"]["n1"]["reason"]
+        (tmp_path / "unmounted").rename(backups)
+        eventually("the outage ends", lambda: not link.document("KV.BACKUP", "SHIP")["history"]["problem"])
+    assert cluster.document("compact")["complete"]
+
+
 def kinds_on_disk(cluster: Cluster, values: dict[str, bytes]) -> list[str]:
     contents = []
     for path in cluster.plan.path.rglob("*"):

@@ -143,3 +143,23 @@ def test_compact_with_a_host_name_compacts_all_workers_of_that_host(capfd: pytes
         assert run(["compact", "h1", "h1.2", "--json", "--node", scripted.address]) == 0
         assert list(json.loads(capfd.readouterr().out)["nodes"]) == ["h1.1", "h1.2"]
         assert run(["compact", "h3", "--node", scripted.address]) == 1
+
+
+@pytest.mark.parametrize(
+    ("is_repaired", "state", "code"),
+    [(True, "done", 0), (False, "done", 9), (True, "incomplete", 9), (True, "failed", 1)],
+)
+def test_compact_exits_with_0_only_if_no_deleted_value_can_be_left(
+    capfd: pytest.CaptureFixture[str], is_repaired: bool, state: str, code: int
+) -> None:
+    def script(command: list[bytes]) -> bytes:
+        if command == [b"KV.RING"]:
+            members = [{"name": name, "client_address": scripted.address} for name in ("n1", "n2")]
+            return encode_json_reply({"members": members, "owners": [1]})
+        return encode_json_reply(
+            repair_document("done", is_repaired) if command[0] == b"KV.REPAIR" else {"state": state}
+        )
+
+    with closing(ScriptedNode(script)) as scripted:
+        assert run(["compact", "--json", "--node", scripted.address]) == code
+    assert json.loads(capfd.readouterr().out)["complete"] == (code == 0)
