@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.base.keyspace import canonical_name, slot_of_name
-from quorate.base.limits import CLOCK_TOLERANCE_MS, LIST_PAGE_KEYS_MAX
+from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.reply_codes import ReplyCode, code_of
+from quorate.cli.connections.cluster_clock import clock_offset_ms
 from quorate.cli.connections.link import reply_error
 from quorate.cli.connections.tls import tls_context
 from quorate.cli.import_export.export_format import Value, read_value
@@ -65,14 +66,8 @@ class ClusterAccess:
         await self.calls.close()
 
     async def _compare_clocks(self) -> None:
-        sent_ms = time.time() * 1000
         command = Command("TIME", encode(b"TIME"), list, Safety.READ, NO_SLOT)
-        seconds, microseconds = await self.calls.execute(command, b"", None)
-        cluster_ms = int(seconds) * 1000 + int(microseconds) / 1000
-        replied_ms = time.time() * 1000
-        # A clock that is about right is kept, so that a resumed import measures time as its first run did.
-        if not sent_ms - CLOCK_TOLERANCE_MS <= cluster_ms <= replied_ms + CLOCK_TOLERANCE_MS:
-            self._clock_offset_ms = cluster_ms - replied_ms
+        self._clock_offset_ms = clock_offset_ms(time.time(), await self.calls.execute(command, b"", None))
 
     def now_ms(self) -> float:
         """Return the cluster's time, by which values expire. This machine's clock may be wrong."""

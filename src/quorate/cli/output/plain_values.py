@@ -16,6 +16,7 @@ from quorate.data.tables.values import SET_TYPES
 
 LARGE_COLLECTION: Final = {"too_large_to_show": True}
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+_decode: Final = json.JSONDecoder(parse_float=Decimal, parse_constant=str).decode
 _VALUE_CHARACTERS_MAX: Final = 80
 _FIELDS_SHOWN_MAX: Final = 8
 
@@ -34,7 +35,7 @@ def plain_value(data: bytes, content_type: str, is_item: bool) -> Any:
         return {"base64": base64.b64encode(data).decode()}
     if content_type.partition(";")[0].endswith("json") or text.startswith(("{", "[")):
         with suppress(ValueError, RecursionError, ArithmeticError):
-            document = json.loads(text, parse_float=Decimal, parse_constant=str)
+            document = _decode(text)
             return to_plain_json({"M": document}) if is_item else document
     return text
 

@@ -30,6 +30,7 @@ from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
@@ -42,7 +43,6 @@ from quorate.cli.recovery.history import Confirmation, Window
 from quorate.cli.recovery.keep import Keep, keep_option
 from quorate.cli.recovery.key_file import key_file_option, new_key_command, read_keys, refuse_key_in
 from quorate.cli.recovery.verification import open_archive, verified_backup
-from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.coverage import (
     buckets_text,
     buckets_with,
@@ -66,7 +66,7 @@ from quorate.interface.calls.backups import (
 from quorate.metadata.plans.region_changes import buckets_not_in_region
 from quorate.server.backups.encryption import BackupKey, require_library
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Archive, Backup, decode_metadata, read_existing
+from quorate.server.backups.parts import Archive, Backup, decode_metadata, id_at, read_existing
 from quorate.server.backups.verdicts import incomplete_buckets
 
 CONCURRENT_NODES_MAX: Final = 1_024
@@ -203,7 +203,7 @@ def create_command(
     if key is None and isinstance(folder, Path) and (holders := _holders_of_encrypted_backups(members, cluster, path)):
         reason = f"{path} has encrypted backups on {holders[0]}. Add --key-file, or choose another folder"
         refused = {member.name: PartStatus("failed", reason=reason) for member in members}
-        written = _Written(_new_id(), began, refused, set())
+        written = _Written(_new_id(cluster), began, refused, set())
     else:
         written = _BackupWriter(cluster, everyone, members, path, key).write(start, begins_history)
     backup_id, parts, silent = written.id, written.parts, written.silent
@@ -322,15 +322,15 @@ class _BackupWriter:
         return written._replace(has_history=outcome.is_on)
 
     def _write_plain(self, start: StartBackup) -> _Written:
-        backup_id, began, copied = _new_id(), time.monotonic(), threading.Event()
+        backup_id, began, copied = _new_id(self.cluster), time.monotonic(), threading.Event()
         start = replace(start, id=backup_id)
         with transactions_paused(self.everyone, self.cluster, copied) as silent:
             parts = _write_parts(self.members, self.cluster, start, self.key, silent, copied)
         return _Written(backup_id, began, parts, silent)
 
 
-def _new_id() -> str:
-    return time.strftime(ID_FORMAT, time.gmtime())
+def _new_id(cluster: Cluster) -> str:
+    return id_at(ClusterClock(cluster).now_s())
 
 
 def _holders_of_encrypted_backups(members: list[Member], cluster: Cluster, path: str) -> list[str]:

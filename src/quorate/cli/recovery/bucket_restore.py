@@ -112,7 +112,7 @@ class BucketRestore:
     def __post_init__(self) -> None:
         self.backup = self.states.saved
         self.cluster = self.destination.cluster
-        self._expired = ExpiredKeys(self.backup, self.expired_ttl_s)
+        self._expired = ExpiredKeys(self.backup, self.expired_ttl_s, self.destination.clock.now_ms)
 
     def run(self) -> bool:
         """Return False if keys were left out."""
@@ -273,14 +273,14 @@ class BucketRestore:
 
     def _check_revived_keys(self, source: bytes, target: bytes) -> None:
         backup = self.backup
-        states = self._prepare_members(target)
+        states, now_s = self._prepare_members(target), self.destination.clock.now_s()
         if self.accept_revived_keys and source == target:
             named = [source] if source else sorted(backup.buckets)
             loaded = [one for one in named if not self.left_out.reason(one, one)]
-            report_revived_buckets(backup, states[0], loaded, time.time(), self._is_empty)
+            report_revived_buckets(backup, states[0], loaded, now_s, self._is_empty)
         elif not (self.accept_revived_keys or self._is_empty_by_source[source]):
             self.left_out.outlived |= check_tombstones_are_kept(
-                backup, states, source == target, time.time(), self._target_has_keys
+                backup, states, source == target, now_s, self._target_has_keys
             )
 
     def _target_has_keys(self) -> bool:

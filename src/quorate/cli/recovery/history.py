@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, DamagedRecord, Forbidden, QuorateError
 from quorate.base.members import Member
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
@@ -128,7 +129,7 @@ def kept_for_backup(cluster: Cluster, destination: str, key: BackupKey | None, b
     before = fetch_history(cluster)
     continues = before is not None and before.destination == destination
     if begins and before is not None and not continues:
-        await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S)
+        await_second(cluster, _next_second(cluster), RECENT_WAIT_S)
     # A ring change needs a majority, which a backup does not. So do not ask for one that changes nothing.
     is_unchanged = before is not None and continues and before.key_id == ("" if key is None else key.id)
     if (begins or continues) and not is_unchanged:
@@ -151,6 +152,10 @@ def _turn_on(cluster: Cluster, destination: str, key: BackupKey | None) -> None:
             public_key = bytes.fromhex(link.call(ShowPublicKey()).public_key)
             call = StartHistory(destination, key.id, key.for_history().wrap(public_key, HISTORY_KEY_CONTEXT))
         link.call(call)
+
+
+def _next_second(cluster: Cluster) -> int:
+    return int(ClusterClock(cluster).now_s()) + 1
 
 
 def await_second(cluster: Cluster, second: int, limit_s: float) -> Archived:
@@ -178,7 +183,7 @@ def await_second(cluster: Cluster, second: int, limit_s: float) -> Archived:
 
 def confirm_history(cluster: Cluster, destination: str) -> Confirmation:
     """Wait until a second after the backup that has just ended can be restored, and describe the result."""
-    second = int(time.time()) + 1
+    second = _next_second(cluster)
     archived = await_second(cluster, second, BACKUP_WAIT_S)
     return Confirmation(destination, (archived.latest_s or 0) >= second, *archived)
 
@@ -204,7 +209,7 @@ def stop_history_command(cluster: Cluster, as_json: bool) -> None:
     """
     history, latest_s = fetch_history(cluster), None
     if history is not None:
-        latest_s = await_second(cluster, int(time.time()) + 1, RECENT_WAIT_S).latest_s
+        latest_s = await_second(cluster, _next_second(cluster), RECENT_WAIT_S).latest_s
     cluster.call(StopHistory())  # Even without a history, because the node may have an old ring.
     message = "The cluster keeps no history."
     if history is not None:
@@ -235,7 +240,8 @@ def verified_moment(
     from quorate.server.backups.history.latest import find_latest
     from quorate.server.backups.history.moments import Moment
 
-    wanted = None if to == "latest" else parse_second(to, time.time())
+    clock = ClusterClock(cluster)
+    wanted = None if to == "latest" else parse_second(to, clock.now_s())
     if wanted is not None and (notice := second_zone_notice(to, wanted)):
         show_message(notice, err=True)
     _fetch_recent_changes(place, cluster, wanted)
@@ -243,13 +249,13 @@ def verified_moment(
     if catalog is None:
         raise NotFound(f"there is no history in {place}. `quorate backup --history` begins one. Leave out --to")
     with termination_as_interrupt(), temporary_folder() as folder:
-        latest = find_latest(catalog, keys, folder, time.time()) if wanted is None else (wanted, list[str]())
+        latest = find_latest(catalog, keys, folder, clock.now_s()) if wanted is None else (wanted, list[str]())
         if latest is None:
             raise NotFound(f"the history in {place} covers no second. Use --id latest for the latest backup")
         second, caveats = latest
         moment = Moment(catalog, second, keys, folder)
         if wanted is not None and not (is_lax and moment.segments):
-            _require_coverage(place, catalog, second, selection)
+            _require_coverage(place, catalog, second, selection, clock.now_s())
         show_message(f"reading the state of {utc_text(second)}", err=True)
         with local_job("replayed", "segments") as show:
             counts = count()
@@ -259,7 +265,7 @@ def verified_moment(
         for fallback in moment.fallbacks:
             show_message(fallback.replace(f"{folder}/", ""), err=True)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
-        read_selected_records(backup, selection)
+        read_selected_records(backup, selection, clock.now_ms())
         if wanted is None or is_lax:
             excuse_fragile_buckets(backup)
         backup.caveats += caveats
@@ -279,12 +285,14 @@ def _check_plaintext(moment: Moment, is_lax: bool) -> None:
         raise CallerError(f"a part of {problem} add --incomplete")
 
 
-def _require_coverage(place: Path | ObjectStore, catalog: Catalog, second: int, selection: Selection) -> None:
+def _require_coverage(
+    place: Path | ObjectStore, catalog: Catalog, second: int, selection: Selection, now_s: float
+) -> None:
     """Refuse a second before its long replay, if possible. Only the replay reveals which bucket has which quorum."""
     covered = catalog.covered()
     if _includes(covered, second):
         return
-    why = ", which is in the future" if second > time.time() else ""
+    why = ", which is in the future" if second > now_s else ""
     if _includes(catalog.covered(Interval.covers_any_bucket), second):
         if selection.patterns:
             return
@@ -304,9 +312,9 @@ def _refusal(place: Path | ObjectStore, backup: Backup, nearest: str) -> Quorate
 
 def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: int | None) -> None:
     """If the target cluster itself keeps this history, have it upload the seconds that are still on its disks."""
-    history, now_s = current_history(place, cluster), int(time.time())
-    second = now_s + 1 if wanted is None else wanted
-    if history and history.latest_complete_s < second <= now_s + 1:
+    history, next_s = current_history(place, cluster), _next_second(cluster)
+    second = next_s if wanted is None else wanted
+    if history and history.latest_complete_s < second <= next_s:
         await_second(cluster, second, RECENT_WAIT_S)
 
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import calendar
-import time
 from typing import Final, NamedTuple
 
 import click
 
 from quorate.cli.common.options import duration_in_seconds
-from quorate.interface.backups.backups import ID_FORMAT, KEPT_BACKUPS_MAX
+from quorate.interface.backups.backups import KEPT_BACKUPS_MAX
 from quorate.interface.calls.backups import PruneBackups
+from quorate.server.backups.parts import id_at, second_of_id
 
 _PERIOD_S_MIN: Final = 3_600
 """Shorter periods are refused, because `--keep 6m` probably means months, and not minutes."""
@@ -22,8 +21,7 @@ class Keep(NamedTuple):
     """The backups of this period stay too, and do not count."""
 
     def call(self, folder: str, new_id: str, is_good: bool) -> PruneBackups:
-        start_s = max(0, calendar.timegm(time.strptime(new_id, ID_FORMAT)) - self.period_s)
-        since_id = time.strftime(ID_FORMAT, time.gmtime(start_s)) if self.period_s else ""
+        since_id = id_at(max(0, second_of_id(new_id) - self.period_s)) if self.period_s else ""
         return PruneBackups(folder, self.backups, new_id, since_id, usable=not is_good)
 
 

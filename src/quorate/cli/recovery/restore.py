@@ -98,7 +98,7 @@ def restore_command(
     """
     _check_options(wanted, buckets, options)
     destination = Destination(place, read_keys(key_file), cluster, incomplete)
-    with parse_selection(buckets, wanted) as selection:
+    with parse_selection(buckets, wanted, destination.clock) as selection:
         target = b"" if new_name is None else _parse_new_name(new_name, selection)
         read = buckets_to_read(selection) if wanted.are_given else Selection(selection.patterns)
         with (

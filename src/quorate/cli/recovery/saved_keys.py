@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from datetime import UTC, datetime
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -16,10 +14,9 @@ from quorate.data.typed.key_states import KeyState, StateBuilder
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.kinds import has_blind_flag, kind_of, with_blind_flag
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.merged_records import StoredRecord
 from quorate.metadata.table_names import is_table_bookkeeping
-from quorate.server.backups.parts import Backup
+from quorate.server.backups.parts import Backup, second_of_id
 from quorate.server.backups.reader import BackupReader, note_gaps
 from quorate.values.collections.members import Members, PagedMembers
 from quorate.values.expiry.key_epochs import has_live_value
@@ -29,11 +26,7 @@ from quorate.values.registers.registers import encode_register, trace_in
 
 
 def began_ms(backup: Backup) -> int:
-    return int(1000 * datetime.strptime(backup.id, ID_FORMAT).replace(tzinfo=UTC).timestamp())
-
-
-def now_ms() -> int:
-    return int(1000 * time.time())
+    return 1000 * second_of_id(backup.id)
 
 
 class SavedKey(NamedTuple):
@@ -52,7 +45,8 @@ ABSENT: Final = SavedKey(got(None, 0, 0), Members(), KeyState(0, BUCKET, b""), F
 class SavedBucket:
     """Looks up the keys of one bucket in `backup`. `close` adds the damage that it has met to `backup`."""
 
-    def __init__(self, backup: Backup, bucket: bytes) -> None:
+    def __init__(self, backup: Backup, bucket: bytes, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
         self.reader = BackupReader(backup, bucket)
         self._backup = backup
         self._bucket = bucket
@@ -75,7 +69,7 @@ class SavedBucket:
 
     def _describe(self, body: bytes) -> SavedKey:
         record = decode_record(body)
-        current = got(record, 0, now_ms())  # Like the cluster, leave out the fields and siblings that have expired.
+        current = got(record, 0, self._now_ms())  # Like the cluster, leave out expired fields and siblings.
         found = current if current.found else got(record, 0, self._began_ms)
         collection, builder = found.collection, StateBuilder(found)
         members = Members(() if collection is None else collection.elements)
@@ -90,7 +84,8 @@ class SavedBucket:
 class ExpiredKeys:
     """Finds the keys of `backup` that have expired since, and revives them if `ttl_s` is set."""
 
-    def __init__(self, backup: Backup, ttl_s: int | None) -> None:
+    def __init__(self, backup: Backup, ttl_s: int | None, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
         self._began_ms = began_ms(backup)
         self._ttl_s = ttl_s
         self.counts: Counter[bytes] = Counter()
@@ -100,10 +95,10 @@ class ExpiredKeys:
         """Yield all `records`, the revived ones with their new TTL."""
         for stored_key, body in records:
             is_revived = self._count_if_expired(stored_key, decode_record(body)) and self._ttl_s is not None
-            yield stored_key, self.with_expiry(body, now_ms() + 1000 * (self._ttl_s or 0)) if is_revived else body
+            yield stored_key, self.with_expiry(body, self._now_ms() + 1000 * (self._ttl_s or 0)) if is_revived else body
 
     def _count_if_expired(self, stored_key: bytes, record: Record) -> bool:
-        if has_live_value(record, now_ms()) or not has_live_value(record, self._began_ms):
+        if has_live_value(record, self._now_ms()) or not has_live_value(record, self._began_ms):
             return False
         _, bucket, key = split_storage_key(stored_key)
         if key.startswith(BATCH_KEY_PREFIX) or is_table_bookkeeping(bucket, key):

@@ -8,7 +8,6 @@ none                    the newest in SRC: the history's latest second, or else 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ import click
 
 from quorate.base.errors import CallerError, DamagedRecord
 from quorate.cli.common.options import stack_decorators
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.link import Cluster
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.s3 import PathOrS3, temporary_folder
@@ -27,13 +27,12 @@ from quorate.cli.recovery.history import current_history, read_catalog, verified
 from quorate.cli.recovery.verification import open_archive, other_backup_advice, verified_backup
 from quorate.cli.selection.key_sets import KeySet
 from quorate.cli.selection.time_window import TimeWindow, parse_second
-from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import Interval, utc_text
 from quorate.interface.calls.reports import ShowRing
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.written_keys import written_keys
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Backup, chosen_backup, read_existing
+from quorate.server.backups.parts import Backup, chosen_backup, id_at, read_existing
 from quorate.server.backups.selection import Selection
 
 LATEST: Final = "latest"
@@ -77,6 +76,9 @@ class Destination:
     cluster: Cluster
     accepts_incomplete: bool
     _shown: set[str] = field(default_factory=set)
+
+    def __post_init__(self) -> None:
+        self.clock = ClusterClock(self.cluster)
 
     @contextmanager
     def open(
@@ -153,7 +155,7 @@ class Destination:
         if not is_current and (backup_id := self._backup_since(usable[-1][1] if usable else 0)):
             backup = self._open_backup(backup_id)
             archived_s = max((one.last_s for found in catalog.segments.values() for one in found), default=0)
-            if _id_at(archived_s) > backup_id:
+            if id_at(archived_s) > backup_id:
                 backup.caveats.append(f"the history goes on until {utc_text(archived_s)}, but is incomplete")
                 show_message(f"warning: {backup.caveats[-1]}. Only backup {backup_id} is used", err=True)
             return backup
@@ -175,7 +177,7 @@ class Destination:
     def _backup_since(self, second: int) -> str | None:
         """Return the latest usable backup, if it began in or after `second`."""
         archive = open_archive(self.place)
-        later = (one for one in reversed(archive.ids()) if one >= _id_at(second))
+        later = (one for one in reversed(archive.ids()) if one >= id_at(second))
         return next((one for one in later if read_existing(archive, one).is_usable), None)
 
     def _open_ends(self, window: TimeWindow, is_needed: bool) -> WindowEnds | None:
@@ -187,13 +189,13 @@ class Destination:
         except NotFound as error:
             catalog, start_s = read_catalog(self.place), window.seconds[0]
             reached = [min(last, start_s) for first, last in (catalog.covered() if catalog else ()) if first <= start_s]
-            if is_needed and reached and _id_at(reached[-1]) > self._latest_backup_before(window):
+            if is_needed and reached and id_at(reached[-1]) > self._latest_backup_before(window):
                 raise NotFound(f"{error}. Change --written-between, or name a state with --to or --id") from None
         show_message("warning: the history does not cover --written-between, so each key's last write counts", err=True)
         return None
 
     def _open_moment(self, to: str) -> Backup:
-        name = to if to == LATEST else utc_text(parse_second(to, time.time()))
+        name = to if to == LATEST else utc_text(parse_second(to, self.clock.now_s()))
         if name not in self._moments:
             opened = verified_moment(self.place, to, self.keys, self._selection, self.cluster, self.accepts_incomplete)
             self._moments[name] = self._stack.enter_context(opened)
@@ -206,11 +208,13 @@ class Destination:
                 f"backup {chosen.id} is not encrypted, so the key cannot show who wrote it. Choose another with --id. "
                 "If you trust it, leave out --key-file"
             )
-        opened = verified_backup(self.place, chosen.id, self.keys, needs_all=False, selection=self._selection)
+        opened = verified_backup(
+            self.place, chosen.id, self.keys, needs_all=False, selection=self._selection, now_ms=self.clock.now_ms()
+        )
         return self._stack.enter_context(opened)
 
     def _latest_backup_before(self, window: TimeWindow) -> str:
-        archive, start = open_archive(self.place), _id_at(window.seconds[0])
+        archive, start = open_archive(self.place), id_at(window.seconds[0])
         for backup_id in reversed(archive.ids()):
             if backup_id <= start and archive.read(backup_id).has_finished_part:
                 return backup_id
@@ -228,7 +232,3 @@ class Destination:
         if backup.moment:
             return "Or choose another second, or a backup: `quorate backup list` shows them"
         return other_backup_advice(self.place, backup.id)
-
-
-def _id_at(second: int) -> str:
-    return time.strftime(ID_FORMAT, time.gmtime(second))

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from quorate.base.keyspace import canonical_name, split_storage_key
 from quorate.cli.connections.link import Link
 from quorate.cli.connections.table_descriptions import decode_live_table
-from quorate.cli.recovery.saved_keys import SavedBucket
+from quorate.cli.recovery.saved_keys import SavedBucket, began_ms
 from quorate.data.tables.table import JSON_TYPE, Table
 from quorate.dynamo.versions.record import Sibling, decode_record, encode_record
 from quorate.interface.backups.merged_records import StoredRecord
@@ -22,7 +22,7 @@ from quorate.server.backups.parts import Backup
 def saved_table(backup: Backup, bucket: bytes) -> Table | None:
     if not bucket.startswith(BUCKET_PREFIX):
         return None
-    with closing(SavedBucket(backup, bucket)) as saved:
+    with closing(SavedBucket(backup, bucket, lambda: began_ms(backup))) as saved:
         siblings = saved.look_up([DESCRIPTION_KEY])[0].found.siblings
     return decode_live_table(siblings[-1].value) if siblings else None
 

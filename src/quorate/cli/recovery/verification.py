@@ -38,11 +38,12 @@ def verified_backup(
     keys: Sequence[BackupKey],
     needs_all: bool = True,
     selection: Selection = EVERYTHING,
+    now_ms: int = 0,
 ) -> Iterator[Backup]:
     """Verify and yield the backup `backup_id`, or the latest. If it is in S3 or encrypted, that is a temporary copy.
 
     If disk space is short and `needs_all` is false, redundant parts are not copied. Only the records in `selection` are
-    read, and only the table files that may hold them are copied.
+    read, and only the table files that may hold them are copied. `now_ms` is as in `read_records`.
     """
     archive = open_archive(place)
     backup = chosen_backup(archive, backup_id)
@@ -50,7 +51,7 @@ def verified_backup(
     if keys and backup.parts and backup.key is None:
         show_message(f"warning: backup {backup.id} is not encrypted, so the key cannot show who wrote it", err=True)
     if isinstance(place, Path) and backup.key is None:
-        _verify_files_and_records(backup, selection)
+        _verify_files_and_records(backup, selection, now_ms)
         yield backup
         return
     with termination_as_interrupt(), temporary_folder() as folder:
@@ -60,7 +61,7 @@ def verified_backup(
             backup.fetch_table = partial(fetch_table, archive, backup)
         with transfer_bar(backup.local_bytes, "decrypted" if isinstance(place, Path) else "downloaded") as on_bytes:
             fetch_backup(archive, backup, folder, on_bytes)
-        _verify_files_and_records(backup, selection)
+        _verify_files_and_records(backup, selection, now_ms)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
         yield backup
 
@@ -87,15 +88,15 @@ def termination_as_interrupt() -> Iterator[None]:
         yield
 
 
-def _verify_files_and_records(backup: Backup, selection: Selection) -> None:
+def _verify_files_and_records(backup: Backup, selection: Selection, now_ms: int) -> None:
     with transfer_bar(backup.local_bytes, "verified") as on_bytes:
         verify(backup, on_bytes, reads_tables=selection == EVERYTHING)
-    read_selected_records(backup, selection)
+    read_selected_records(backup, selection, now_ms)
 
 
-def read_selected_records(backup: Backup, selection: Selection) -> None:
+def read_selected_records(backup: Backup, selection: Selection, now_ms: int) -> None:
     from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
 
     with local_job("checked", "records") as show:
-        read_records(backup, show, selection)
+        read_records(backup, show, selection, now_ms)
     judge_only(backup, selection)

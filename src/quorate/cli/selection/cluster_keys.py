@@ -8,6 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.table_descriptions import fetch_table
 from quorate.cli.output.jobs import local_job
@@ -69,7 +70,7 @@ def key_filter(cluster: Cluster, bucket: str, wanted: KeyOptions) -> Iterator[Ca
     if not wanted.are_given:
         yield lambda key: True
         return
-    with parse_selection([bucket], wanted) as selection, temporary_key_set() as written:
+    with parse_selection([bucket], wanted, ClusterClock(cluster)) as selection, temporary_key_set() as written:
         name = selection.patterns[0]
         keys = selection.in_bucket(name, fetch_table(cluster, name))
         if selection.window is not None:

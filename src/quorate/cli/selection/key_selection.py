@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -18,6 +17,7 @@ from quorate.base.keyspace import BATCH_KEY_PREFIX, check_key, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import bucket_bytes
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.output.tables import show_message
 from quorate.cli.selection.key_sets import KeySet, temporary_key_set
 from quorate.cli.selection.options import KeyOptions
@@ -59,22 +59,22 @@ def parse_bucket(text: str) -> bytes:
 
 
 @contextmanager
-def parse_selection(buckets: Sequence[str], options: KeyOptions) -> Iterator[KeySelection]:
+def parse_selection(buckets: Sequence[str], options: KeyOptions, clock: ClusterClock) -> Iterator[KeySelection]:
     """Raises `UsageError` or `CallerError` if an option or a line of --keys-from is invalid."""
     with ExitStack() as stack:
-        yield KeySelection(tuple(dict.fromkeys(map(parse_bucket, buckets))), options, stack)
+        yield KeySelection(tuple(dict.fromkeys(map(parse_bucket, buckets))), options, clock, stack)
 
 
 class KeySelection:
     """The keys that a command works on. `patterns` may have wildcards, and is empty for all buckets."""
 
-    def __init__(self, patterns: tuple[bytes, ...], options: KeyOptions, stack: ExitStack) -> None:
+    def __init__(self, patterns: tuple[bytes, ...], options: KeyOptions, clock: ClusterClock, stack: ExitStack) -> None:
         if options.prefix == "":  # A shell variable may be unset.
             raise click.UsageError("--prefix is empty, so it would select every key")
         self.patterns = patterns
         self.options = options
         self.prefix = os.fsencode(options.prefix or "")
-        self.window = _parse_window(options.written_between)
+        self.window = _parse_window(options.written_between, clock)
         self._stack = stack
         self._lists: list[_KeyList] = []
         if options.keys:
@@ -141,10 +141,10 @@ class KeySelection:
         return self.patterns[0] if line.bucket is None else bucket_bytes(line.bucket), key
 
 
-def _parse_window(texts: tuple[str, str] | None) -> TimeWindow | None:
+def _parse_window(texts: tuple[str, str] | None, clock: ClusterClock) -> TimeWindow | None:
     if texts is None:
         return None
-    window = parse_window(*texts, time.time())
+    window = parse_window(*texts, clock.now_s())
     if notice := zone_notice(texts, window):
         show_message(notice, err=True)
     return window

@@ -341,6 +341,15 @@ def is_backup_id(name: str) -> bool:
         return False
 
 
+def id_at(time_s: float) -> str:
+    """Return the id of a backup that begins at this Unix time."""
+    return datetime.datetime.fromtimestamp(time_s, datetime.UTC).strftime(ID_FORMAT)
+
+
+def second_of_id(backup_id: str) -> int:
+    return int(datetime.datetime.strptime(backup_id, ID_FORMAT).replace(tzinfo=datetime.UTC).timestamp())
+
+
 def folder_of(node: str) -> str:
     """Return the folder name for a node's part: the node's name, with characters escaped that a file name cannot
     have."""

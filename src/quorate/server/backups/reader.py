@@ -12,7 +12,6 @@ correct because transactions pause while the nodes copy their stores.
 from __future__ import annotations
 
 import logging
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
@@ -377,10 +376,12 @@ def read_records(
     backup: Backup,
     on_progress: Callable[[int, int | None], None] = lambda done, total: None,
     selection: Selection = EVERYTHING,
+    now_ms: int = 0,
 ) -> None:
     """Read the selected records, and store their statistics and gaps in `backup`. Raises `StorageError`.
 
     The checksums in `part.json` show only that the files are as the node copied them, not that they were intact then.
+    Keys that have expired by `now_ms` are not counted.
     """
     for node in list(backup.readable):
         try:
@@ -399,7 +400,7 @@ def read_records(
         if selection.reads_by_key:
             _note_buckets(backup, reader, selection)
         else:
-            _count_records(backup, reader, on_progress)
+            _count_records(backup, reader, on_progress, now_ms)
         if buckets and any(trace & ACROSS_BUCKETS for trace in backup.traces.values()):
             backup.unselected_sharing = _buckets_sharing_transactions(backup, reader) - set(buckets)
     backup.gaps = gaps
@@ -428,8 +429,9 @@ def _note_buckets(backup: Backup, reader: BackupReader, selection: Selection) ->
     }
 
 
-def _count_records(backup: Backup, reader: BackupReader, on_progress: Callable[[int, int | None], None]) -> None:
-    now_ms = int(1000 * time.time())
+def _count_records(
+    backup: Backup, reader: BackupReader, on_progress: Callable[[int, int | None], None], now_ms: int
+) -> None:
     reached = -1
     walk = Walk()
     table = backup.newest.cluster().read_table()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import calendar
 import logging
 import queue
 import shutil
@@ -21,7 +20,7 @@ from quorate.base.errors import CallerError, QuorateError, StartupError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_17
 from quorate.base.read_only import Cause
-from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT, ID_FORMAT
+from quorate.interface.backups.backups import HISTORY_KEY_CONTEXT
 from quorate.interface.backups.history import Base, Position
 from quorate.interface.calls.backups import (
     CheckEncrypted,
@@ -53,7 +52,7 @@ from quorate.server.backups.history.archive import open_history, prune_history
 from quorate.server.backups.history.shipping import Shipping
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Archive, BackupFolder, Part, StoredFile, is_backup_id
+from quorate.server.backups.parts import Archive, BackupFolder, Part, StoredFile, is_backup_id, second_of_id
 from quorate.server.backups.retention import Grade, Retention
 from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_grade
 from quorate.server.directory.data_directory import DataDirectory, Identity
@@ -75,17 +74,13 @@ class _GoodBackup(msgspec.Struct):
     began_s: int
 
 
-def _second_of_id(backup_id: str) -> int:
-    return calendar.timegm(time.strptime(backup_id, ID_FORMAT))
-
-
 class _PartState:
     """The state of this node's current or most recent part of a backup."""
 
     def __init__(self, folder: str, backup_id: str, node: Node, regional: bool) -> None:
         self.folder = folder
         self.backup_id = backup_id
-        self.at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        self.at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(node.ports.clock.wall_ms() // 1000))
         """When the part was begun, in UTC and ISO 8601."""
         region = region_of(node.ring(), node.self_number())
         self.members = [member.name for member in node.ring().members if member.region == region or not regional]
@@ -354,7 +349,7 @@ class BackupService:
         backups = map(archive.read, archive.ids() if files.folders() else ())
         if parts := next((backup.parts.values() for backup in backups if backup.parts), None):
             marks = [part.history.first_s for part in parts if part.history is not msgspec.UNSET]
-            until_s = min(marks or [_second_of_id(part.backup) for part in parts])
+            until_s = min(marks or [second_of_id(part.backup) for part in parts])
             prune_history(files, self._identity.name, members, until_s)
             self._scheduler.deliver(self.shipping.on_backups_changed)
 
@@ -367,7 +362,7 @@ class BackupService:
         if self._refuses_for_hung_disk(reply):
             return
         # Cap the time at now. A time in the future, from a wrong clock, would silence the alert for overdue backups.
-        began_s = min(_second_of_id(backup_id), int(time.time()))
+        began_s = min(second_of_id(backup_id), self._node.ports.clock.wall_ms() // 1000)
         written = self._current_part
 
         def store() -> RecordedBackup:

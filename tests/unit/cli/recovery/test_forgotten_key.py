@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from quorate.base.errors import CallerError, Unavailable
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.link import Cluster
 from quorate.cli.main import run
 from quorate.cli.recovery import backup
@@ -28,6 +29,7 @@ def test_a_new_host_writes_no_plaintext_beside_another_hosts_encrypted_backups(m
 
     monkeypatch.setattr(backup, "routed_members", lambda cluster: [SimpleNamespace(name=name) for name in answers])
     monkeypatch.setattr(Cluster, "at", route)
+    monkeypatch.setattr(ClusterClock, "now_s", lambda self: 0.0)
     assert run(["backup", str(tmp_path)]) == 1
     assert sent == [CheckEncrypted] * 4
     assert "on h1. Add --key-file" in capsys.readouterr().out

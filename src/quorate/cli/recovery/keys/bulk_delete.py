@@ -17,6 +17,7 @@ from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.base.plain_text import printable
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.connections.bucket_names import warn_if_unknown
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.connections.table_descriptions import fetch_table
 from quorate.cli.connections.undos import keys_text
@@ -53,7 +54,7 @@ class _Result(msgspec.Struct, frozen=True):
 def delete_selection(bucket: str, wanted: KeyOptions, cluster: Cluster, dry_run: bool, yes: bool, as_json: bool) -> int:
     """Return the exit code."""
     with (
-        parse_selection([bucket], wanted) as selection,
+        parse_selection([bucket], wanted, ClusterClock(cluster)) as selection,
         cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link,
         temporary_table("keys (key PRIMARY KEY, time)") as plan,
         temporary_key_set() as written_since,

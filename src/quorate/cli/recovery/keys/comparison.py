@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from concurrent.futures import Future
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import NamedTuple
 
 from quorate.base.errors import CallerError
@@ -20,9 +22,10 @@ from quorate.cli.connections.link import Link
 from quorate.cli.connections.table_descriptions import fetch_table
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.output.tables import duration_text, show_message
+from quorate.cli.recovery.keys.present_states import PresentStates
 from quorate.cli.recovery.keys.rules import Reason, Step, return_to, undo_last_write, undo_window
 from quorate.cli.recovery.restore_checks import check_buckets, has_tombstones_since
-from quorate.cli.recovery.saved_keys import SavedBucket, SavedKey, now_ms
+from quorate.cli.recovery.saved_keys import SavedBucket, SavedKey
 from quorate.cli.recovery.sources import Destination, States
 from quorate.cli.recovery.table_copies import saved_table
 from quorate.cli.selection.cluster_keys import list_by_prefixes
@@ -31,8 +34,7 @@ from quorate.cli.selection.key_sets import in_batches, temporary_key_set, tempor
 from quorate.cli.selection.time_window import TimeWindow
 from quorate.data.tables.table import Table
 from quorate.data.typed.key_states import KeyState
-from quorate.interface.calls.members import ListMembers
-from quorate.interface.calls.restores import BeginRestore, ReadStates
+from quorate.interface.calls.restores import BeginRestore
 from quorate.server.backups.selection import Selection
 
 
@@ -45,6 +47,21 @@ class KeyChange(NamedTuple):
     end: SavedKey | None
     """The key at the end of the window, if there is a history."""
     present: KeyState
+
+
+class _Batch(NamedTuple):
+    olds: dict[bytes, SavedKey]
+    lasts: dict[bytes, SavedKey]
+    """The keys that differ at the end of the window, if there is a history."""
+    presents: Future[dict[bytes, KeyState]]
+
+
+def _one_ahead(batches: Iterator[_Batch]) -> Iterator[_Batch]:
+    """Yield each batch only after the next was looked up, so that the cluster has had time to answer."""
+    waiting = list(islice(batches, 1))
+    while waiting:
+        waiting += islice(batches, 1)
+        yield waiting.pop(0)
 
 
 def buckets_to_read(selection: KeySelection) -> Selection:
@@ -86,13 +103,13 @@ class KeyComparison:
 
     def changes(self, buckets: list[bytes]) -> Iterator[tuple[BucketKeys, list[KeyChange]]]:
         """Yield the selected keys of `buckets` in batches, sorted by bucket and key."""
-        ends, window = self.states.ends, self.selection.window
-        with temporary_key_set() as written:
+        ends, window, now_ms = self.states.ends, self.selection.window, self.destination.clock.now_ms
+        with temporary_key_set() as written, closing(PresentStates(self.destination.cluster)) as self._present:
             has_list = bool(ends and window and self.destination.find_written_keys(window, buckets, written))
             for bucket in buckets:
                 keys = self.selection.in_bucket(bucket, self.table_of(bucket))
                 with ExitStack() as stack:
-                    saved = [stack.enter_context(closing(SavedBucket(one, bucket))) for one in self.states.all]
+                    saved = [stack.enter_context(closing(SavedBucket(one, bucket, now_ms))) for one in self.states.all]
                     if has_list and not self._is_replaced_in_window(bucket):
                         candidates: Iterable[bytes] = filter(keys.matches, written.keys(bucket))
                     else:
@@ -128,11 +145,9 @@ class KeyComparison:
             rows = listed.execute("SELECT key, time FROM listed")
             yield from (key for key, written in rows if window is None or window.includes(written))
 
-    def _compare(self, bucket: bytes, keys: Iterable[bytes], saved: list[SavedBucket]) -> Iterator[list[KeyChange]]:
-        window, ends = self.selection.window, self.states.ends
+    def _look_up(self, bucket: bytes, keys: Iterable[bytes], saved: list[SavedBucket]) -> Iterator[_Batch]:
+        ends = self.states.ends
         readers = {id(backup): one for backup, one in zip(self.states.all, saved, strict=True)}
-        knows_deletes = bool(window and not ends and self._knows_deletes(bucket, window))
-        later = 0
         for batch in in_batches(keys):
             found = {number: one.look_up(batch) for number, one in readers.items()}
             olds = dict(zip(batch, found[id(self.states.saved)], strict=True))
@@ -140,8 +155,15 @@ class KeyComparison:
             if ends is not None:
                 pairs = zip(batch, found[id(ends.start)], found[id(ends.end)], strict=True)
                 lasts = {key: last for key, first, last in pairs if not first.state.holds_same(last.state)}
+            yield _Batch(olds, lasts, self._present.request(bucket, list(lasts) if ends else batch))
+
+    def _compare(self, bucket: bytes, keys: Iterable[bytes], saved: list[SavedBucket]) -> Iterator[list[KeyChange]]:
+        window, ends = self.selection.window, self.states.ends
+        knows_deletes = bool(window and not ends and self._knows_deletes(bucket, window))
+        later = 0
+        for olds, lasts, presents in _one_ahead(self._look_up(bucket, keys, saved)):
             changes = []
-            for key, present in self._fetch_states(bucket, list(lasts) if ends else batch):
+            for key, present in presents.result().items():
                 step = self._decide(olds[key], lasts.get(key), present)
                 if step is None or (knows_deletes and step.reason is Reason.UNDATED_DELETE):
                     continue
@@ -166,28 +188,11 @@ class KeyComparison:
         return return_to(old, present, self.revives)
 
     def _into_new_bucket(self, changes: list[KeyChange]) -> list[KeyChange]:
-        states = self._fetch_states(self.new_name, [one.key for one in changes])
+        states = self._present.request(self.new_name, [one.key for one in changes]).result()
         return [
             one._replace(step=return_to(one.old, present, self.revives), present=present)
-            for one, (_, present) in zip(changes, states, strict=True)
+            for one, present in zip(changes, states.values(), strict=True)
         ]
-
-    def _fetch_states(self, bucket: bytes, keys: list[bytes]) -> Iterable[tuple[bytes, KeyState]]:
-        return zip(keys, map(KeyState._make, self._read_states(ReadStates(bucket, keys)) if keys else ()), strict=True)
-
-    def _read_states(self, call: ReadStates) -> list[tuple[int, int, bytes]]:
-        try:
-            return self.link.call(call)
-        except CallerError:
-            # Nodes of 0.16 lack this call, so during an upgrade a newer member answers it.
-            members = self.link.call(ListMembers()).members
-            older = [one for one in members if (one.software or "").startswith("0.16.")]
-            upgraded = [one for one in members if one not in older and one.state == "up"]
-            if not older:
-                raise
-            if not upgraded:
-                raise CallerError("comparing keys needs a node of 0.17; upgrade one first") from None
-            return self.destination.cluster._replace(node=upgraded[0].client_address).call(call)
 
     def _require_named_keys(self, bucket: bytes, changes: list[KeyChange]) -> None:
         """Refuse a --key that is probably mistyped."""
@@ -201,7 +206,7 @@ class KeyComparison:
 
     def _knows_deletes(self, bucket: bytes, window: TimeWindow) -> bool:
         """True if each key that was deleted in the window still has its tombstone."""
-        state, age_ms = self.link.call(BeginRestore(0, bucket)), now_ms() - window.start_ms
+        state, age_ms = self.link.call(BeginRestore(0, bucket)), self.destination.clock.now_ms() - window.start_ms
         if age_ms > state.grace_ms:
             show_message(
                 f"warning: bucket '{printable(bucket)}': its `grace` of {duration_text(state.grace_ms // 1000)} does "

@@ -73,7 +73,7 @@ def diff_command(
     """
     destination, counts = Destination(place, read_keys(key_file), cluster, incomplete), Counter[str]()
     with (
-        parse_selection(buckets, wanted) as selection,
+        parse_selection(buckets, wanted, destination.clock) as selection,
         destination.open(to, backup_id, buckets_to_read(selection), selection.window) as states,
         cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link,
     ):

@@ -155,7 +155,7 @@ class KeyRestore:
         stack.callback(self._cancel_epoch, bucket, staged)
         with closing(BackupReader(self._backup, source)) as reader:
             loader = RecordLoader(self._backup, reader, lambda _: staged_route(bucket, staged))
-            expired = ExpiredKeys(self._backup, self.expired_ttl_s)
+            expired = ExpiredKeys(self._backup, self.expired_ttl_s, self.comparison.destination.clock.now_ms)
             records = expired.handle(_records_to_copy(self._plan, source, reader, expired))
             asyncio.run(loader.run(self._cluster, records, self._plan.count(source, *COPIES), region))
         return staged

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from math import ceil
@@ -97,11 +96,12 @@ def undo_command(comparison: KeyComparison) -> Callable[[], str] | None:
     words += [word for key in options.keys for word in ("--key", key)]
     words += ["--keys-from", file.name] if file else []
     words += ["--prefix", options.prefix] if options.prefix else []
-    start_s = ceil(time.time())
-    while time.time() < start_s + _MARK_DELAY_S:
+    now_s = destination.clock.now_s
+    start_s = ceil(now_s())
+    while now_s() < start_s + _MARK_DELAY_S:
         sleep_poll_interval()
     return lambda: " ".join(
-        map(quote_shell_word, [*words, "--written-between", utc_text(start_s), utc_text(ceil(time.time()))])
+        map(quote_shell_word, [*words, "--written-between", utc_text(start_s), utc_text(ceil(now_s()))])
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -10,14 +9,13 @@ from typing import NamedTuple
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
-from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import SEGMENT_S, Interval, utc_text
 from quorate.replica.history.net_changes import Step
 from quorate.replica.registers.tail_store import PREFIX as TAIL_PREFIX
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.moments import Catalog
 from quorate.server.backups.history.segment_reader import SegmentReader
-from quorate.server.backups.parts import read_existing
+from quorate.server.backups.parts import id_at, read_existing
 
 
 class Latest(NamedTuple):
@@ -60,8 +58,7 @@ def find_latest(catalog: Catalog, keys: Sequence[BackupKey], scratch: Path, now_
 
 
 def _later_backup(catalog: Catalog, second: int) -> str:
-    reached = time.strftime(ID_FORMAT, time.gmtime(second))
-    later = (one for one in reversed(catalog.archive.ids()) if one >= reached)
+    later = (one for one in reversed(catalog.archive.ids()) if one >= id_at(second))
     return next((one for one in later if read_existing(catalog.archive, one).is_usable), "")
 
 

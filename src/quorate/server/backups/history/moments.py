@@ -8,7 +8,6 @@ the usual rules decide whether the others suffice.
 from __future__ import annotations
 
 import shutil
-import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -22,7 +21,6 @@ from quorate import __version__
 from quorate.adapters.storage.history.replay import ScratchStore, link_store
 from quorate.base.errors import CallerError, DamagedRecord
 from quorate.base.ports import Space
-from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import (
     Base,
     Interval,
@@ -48,6 +46,7 @@ from quorate.server.backups.parts import (
     BackupFolder,
     Part,
     decode_metadata,
+    id_at,
     read_existing,
     verify,
 )
@@ -109,7 +108,7 @@ class Moment:
         self._has_plain_base = False
         self.fallbacks: list[str] = []
         """A message for each damaged base that an earlier one has replaced."""
-        self._backup = Backup(time.strftime(ID_FORMAT, time.gmtime(second)), folder, {}, {}, moment=utc_text(second))
+        self._backup = Backup(id_at(second), folder, {}, {}, moment=utc_text(second))
 
     @property
     def has_plaintext(self) -> bool:
