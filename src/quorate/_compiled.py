@@ -47,6 +47,7 @@ CONSTANTS: Final = (
     "quorate/api/dynamodb/decoding.py",
     "quorate/api/dynamodb/legacy.py",
     "quorate/api/dynamodb/service.py",
+    "quorate/api/http/framing.py",
     "quorate/api/http/problems.py",
     "quorate/api/logins.py",
     "quorate/api/resp/commands/scripts.py",

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar
 
 import msgspec
-from aiohttp import web
+from aiohttp import HttpVersion11, web
 from aiohttp.http import StreamWriter
 from aiohttp.http_exceptions import HttpProcessingError
 
@@ -63,7 +63,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False,
 
 async def _receive_body(call: Call, request: web.BaseRequest, bytes_max: int, advice: str) -> bytes:
     content = request.content
-    if request.headers.get("Expect", "").lower() == "100-continue":
+    if request.headers.get("Expect", "").lower() == "100-continue" and request.version >= HttpVersion11:
         call.connection.write_continue()
     pieces: list[bytes] = []
     size = 0

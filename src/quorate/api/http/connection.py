@@ -27,7 +27,7 @@ from types import MappingProxyType
 from typing import Any, Protocol, cast
 
 from aiohttp import StreamReader, web
-from aiohttp.http_exceptions import LineTooLong
+from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 from multidict import MultiMapping
 
 from quorate.api.audit import Audit
@@ -108,6 +108,8 @@ class HttpConnection(web.RequestHandler):
         self._arriving: direct.DirectRequest | None = None
         """The request in `_unhandled_bytes`, while its body is arriving."""
         self._is_answering = self._is_closing = False
+        self._has_input_ended = False
+        """True once the client has closed its side. The connection then ends with the last response."""
         self._has_had_request = False
         """True once aiohttp has parsed a request. Before that, its task may not have started, and so has no
         `_waiter`."""
@@ -136,6 +138,8 @@ class HttpConnection(web.RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         self.presence.on_lost(not self.between_requests())
         self.turn.on_close()
+        if self._has_input_ended and self._writing_since_ms is not None:
+            self.resume_writing()  # The client has not half-closed, but sent and closed.
         if not self._outlive_socket():
             self._discard(exc)
 
@@ -148,6 +152,7 @@ class HttpConnection(web.RequestHandler):
             return False
         if not isinstance(self.transport, SocketlessTransport):
             self.transport = SocketlessTransport(partial(self._loop.call_soon, self._discard, None))
+            self._has_input_ended = True
         return True
 
     def _discard(self, exc: BaseException | None) -> None:
@@ -158,13 +163,25 @@ class HttpConnection(web.RequestHandler):
         self._set_held_bytes(self._request_bytes, 0)
         super().connection_lost(exc)
 
-    def eof_received(self) -> None:
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Handle a half-close: the client still gets its responses. With TLS, both directions are closed."""
+        self._has_input_ended = True
         self.presence.on_end_of_input(not self.between_requests())
         if self.presence.has_given_up and self._server.queue.is_peak and self.transport is not None:
             reset_on_close(self.transport.get_extra_info("socket"))
             self.abort()  # This comes first, so that no refusal is sent.
         self.turn.on_close()
-        self._outlive_socket()
+        if self.encrypted:
+            self._outlive_socket()
+            return False
+        if self.presence.has_given_up:
+            self.presence.may_read = False  # This stops long reads.
+        self._fail_incomplete_body("the connection was closed before its end")
+        return self._is_answering or self._last_body is not None
+
+    def _fail_incomplete_body(self, reason: str) -> None:
+        if self._last_body is not None and not self._last_body.is_eof():
+            self._last_body.set_exception(HttpProcessingError(message=reason))
 
     def data_received(self, data: bytes) -> None:
         if data:  # aiohttp passes nothing to continue a long pipeline.
@@ -213,9 +230,7 @@ class HttpConnection(web.RequestHandler):
         if transport is None:
             self.release()
             return
-        closes = (
-            closes or self._server.closing or (isinstance(transport, SocketlessTransport) and not self._unhandled_bytes)
-        )
+        closes = closes or self._server.closing or (self._has_input_ended and not self._unhandled_bytes)
         self.presence.on_reply(self._server.clock.monotonic_ms(), not self._unhandled_bytes)
         transport.write(rest)
         if self._request_bytes:
@@ -241,20 +256,23 @@ class HttpConnection(web.RequestHandler):
             self._recently_received_bytes = len(data)
         room = limits.HTTP_HEAD_BYTES_MAX - self.head_bytes
         self.head_bytes += len(data)
-        # Refuse an oversized head without parsing it. The empty line that ends a head may be split between two reads.
-        if len(data) > room and _END_OF_HEAD not in self._last_head_bytes + data[: max(room, 0)]:
-            self._close_with_problem(head_too_large_problem())
-            return
+        # The empty line that ends a head may be split between two reads.
+        is_oversized = len(data) > room and _END_OF_HEAD not in self._last_head_bytes + data[: max(room, 0)]
+        if is_oversized:
+            data = data[: max(room, 0)]  # This lets the parser find a line that is too long.
         self._last_head_bytes = (self._last_head_bytes + data[-3:])[-3:]
         self._parse(data)
         if self._messages:
             self._has_had_request = True
             self.head_bytes = 0
             self._last_head_bytes = b""
+        elif is_oversized:
+            self._close_with_problem(head_too_large_problem())
 
     def _parse(self, data: bytes) -> None:
         super().data_received(data)
-        if self._messages:
+        if self._messages and self._messages[-1][1] is not self._last_body:
+            self._fail_incomplete_body("a chunk is invalid")  # aiohttp reports that as a further request.
             self._last_body = self._messages[-1][1]
 
     def pause_writing(self) -> None:
@@ -277,12 +295,14 @@ class HttpConnection(web.RequestHandler):
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
         self.presence.on_reply(self._server.clock.monotonic_ms(), not self._messages)
-        result = await super().finish_response(request, resp, start_time)
+        resp, is_lost = await super().finish_response(request, resp, start_time)
+        if is_lost and self._has_input_ended:
+            is_lost = not self._outlive_socket()
         if not self._messages:
             self._last_body = None
-            if isinstance(self.transport, SocketlessTransport):
-                self.force_close()
-        return result
+        if request.content.exception() is not None or (self._has_input_ended and not self._messages):
+            self.force_close()
+        return resp, is_lost
 
     def handle_error(
         self,
@@ -295,6 +315,8 @@ class HttpConnection(web.RequestHandler):
         if isinstance(exc, ConnectionError):
             # The client has disconnected, so this response is never read.
             problem = Problem("bad-request", "the connection was lost")
+        elif isinstance(exc, LineTooLong) and exc.args[1] == limits.HTTP_LINE_BYTES_MAX:
+            problem = Problem("target-too-long", f"the path and query can have at most {exc.args[1]} bytes")
         elif isinstance(exc, LineTooLong) or (message or "").startswith("Too many headers"):
             problem = head_too_large_problem()
         elif status == 400:

@@ -15,6 +15,7 @@ from typing import Final
 
 from multidict import CIMultiDict
 
+from quorate.api.http.framing import HOST_PATTERN
 from quorate.base.limits import HTTP_FIELDS_MAX, KIB
 
 HEAD_BYTES_MAX: Final = 4 * KIB
@@ -71,7 +72,9 @@ def parse_head(data: bytes) -> DirectRequest | None:
 
 def _are_usual_headers(headers: dict[str, str], is_dynamodb: bool) -> bool:
     """`headers` has the names in lower case."""
-    if "host" not in headers or ("x-amz-target" in headers) != is_dynamodb:
+    if "host" not in headers or not HOST_PATTERN.fullmatch(headers["host"]):
+        return False
+    if ("x-amz-target" in headers) != is_dynamodb:
         return False
     if is_dynamodb and ("x-request-id" in headers or "origin" in headers):
         return False

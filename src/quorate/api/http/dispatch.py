@@ -20,6 +20,7 @@ from quorate.api.http.call import Call, Request, Response, ShortResponse, await_
 from quorate.api.http.connection import HttpConnection, ServerState, head_too_large_problem
 from quorate.api.http.direct import DirectRequest
 from quorate.api.http.escapes import unescape
+from quorate.api.http.framing import check_framing
 from quorate.api.http.guard import login_problem, parse_credentials
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
 from quorate.api.http.parameters import parse_query
@@ -90,6 +91,7 @@ class Dispatcher:
     async def _run_any_request(self, connection: HttpConnection, request: web.BaseRequest, request_id: str) -> Response:
         """Run a request that aiohttp has parsed. A direct one has a small head, need not wait, and is for a key."""
         _check_head_size(request)
+        check_framing(request)
         waited_ms = 0
         while connection.must_wait() and waited_ms < limits.COMMAND_WAIT_MS_MAX:
             await asyncio.sleep(_RECHECK_MS / 1000)

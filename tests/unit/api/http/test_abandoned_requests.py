@@ -43,6 +43,8 @@ def test_an_endless_listing_ends_with_its_connection(monkeypatch, request_bytes)
         http.store.keys = lambda request, reply: (pages.append(request), reply(KeysPage([], "more")))
         _, writer = await http.raw(request_bytes)
         await http.until(lambda: len(pages) > 3)
+        http.clock.monotonic += 100
+        await asyncio.sleep(0.06)  # A close right after the request could be a half-close.
         writer.close()
         await http.until(lambda: outcomes)
         assert isinstance(outcomes[0], Failure)

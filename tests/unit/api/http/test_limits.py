@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from quorate.api.sockets import traffic_ages
+from quorate.api.sockets import reset_on_close, traffic_ages
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from tests.support.protocols.fake_store import FakeClock
@@ -42,17 +42,17 @@ def test_oversized_headers_are_refused_before_they_are_complete(step: int, field
 
 
 @pytest.mark.parametrize(
-    "head",
+    ("head", "status"),
     [
-        b"GET /%b HTTP/1.1\r\nHost: localhost\r\n\r\n" % (b"x" * limits.HTTP_LINE_BYTES_MAX),
-        GET_REQUEST_HEAD + b"Quorate-Context: " + b"x" * (limits.HTTP_FIELD_BYTES_MAX + 1) + b"\r\n\r\n",
+        (b"GET /%b HTTP/1.1\r\nHost: localhost\r\n\r\n" % (b"x" * limits.HTTP_LINE_BYTES_MAX), b"414"),
+        (GET_REQUEST_HEAD + b"Quorate-Context: " + b"x" * (limits.HTTP_FIELD_BYTES_MAX + 1) + b"\r\n\r\n", b"431"),
     ],
 )
-def test_the_length_of_a_line_in_an_http_request_head_is_limited(head: bytes) -> None:
+def test_the_length_of_a_line_in_an_http_request_head_is_limited(head: bytes, status: bytes) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(head)
         answer = await read_until_closed(reader)
-        assert answer.split()[1] == b"431"
+        assert answer.split()[1] == status
         assert b"Quorate-Request-Id: " in answer
         assert b"application/problem+json" in answer
 
@@ -262,6 +262,7 @@ def test_a_client_that_disconnects_leaves_no_state_behind(caplog: pytest.LogCapt
         if waits:
             http.clock.monotonic += 60
             await http.until(lambda: (ages := traffic_ages(connection.transport)) is None or ages.data_ms >= 60)
+        reset_on_close(writer.get_extra_info("socket"))  # A plain close could be a half-close.
         writer.transport.abort()
         await http.until(lambda: not (http.server.clients if waits else connection.presence.may_read))
         http.store.release()

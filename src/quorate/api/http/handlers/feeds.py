@@ -119,7 +119,7 @@ async def _stream_events(call: Call, page: feeds.ChangesPage) -> web.StreamRespo
 
 
 def _is_stream_open(call: Call) -> bool:
-    return not call.server.closing and call.connection.transport is not None
+    return not call.server.closing and call.connection.transport is not None and not call.has_client_left()
 
 
 async def _wait_for_changes(call: Call, page: feeds.ChangesPage) -> None:
