@@ -33,6 +33,7 @@ from multidict import MultiMapping
 from quorate.api.audit import Audit
 from quorate.api.client_presence import ClientPresence, LoopLag
 from quorate.api.http import direct
+from quorate.api.http.completions import UnusedRecords
 from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
 from quorate.api.http.turn import Turn
@@ -485,6 +486,7 @@ class ServerState:
         self.memory = memory or ClientMemory(clock)
         self.queue = queue or FairQueue(clock, scheduler, store.pressure.capacity())
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
+        self.unused_records = UnusedRecords()
         self.held_bytes = 0  # The memory that all running requests have reserved.
         self.closing = False
         self.metrics: Callable[[UsageTotals], tuple[str, bytes]] = lambda _: ("text/plain; charset=utf-8", b"")

@@ -38,7 +38,10 @@ async def run_once(
         return await write()
     request = (call.account.name, operation, call.request.method, list(call.path.values()), call.options.get("key"))
     digest = blake2b(repr(request).encode() + msgspec.msgpack.encode(body), digest_size=_DIGEST_BYTES).digest()
-    record = CompletionRecord(call.server.database, Catalog(call.store), digest)
+    server = call.server
+    record = CompletionRecord(
+        server.database, Catalog(call.store), digest, server.next_request_id(), server.unused_records
+    )
     earlier = await call.perform(lambda _: record.create())
     if earlier is not None and (stored := earlier.response) is not None:
         return web.Response(status=stored.status, headers=stored.headers, body=stored.body)
