@@ -80,7 +80,7 @@ async def _delete_bucket(call: DeleteBucket, caller: Caller) -> EpochIds | Failu
     await protection.check_deletion(caller.session, [call.bucket])
     by = Author("bucket delete", caller.session.account.name, caller.address)
     return await Wait[EpochIds | Failure](
-        partial(caller.store.admin.delete_buckets, [call.bucket], force=call.force, by=by)
+        partial(caller.store.admin.delete_buckets, [call.bucket], if_live=call.epoch, force=call.force, by=by)
     )
 
 

@@ -133,12 +133,13 @@ class ListSizes(AdminCall[Sizes]):
 
 
 class DeleteBucket(AdminCall[EpochIds]):
-    """Delete all keys of a bucket."""
+    """Delete all keys of a bucket. With EPOCH, only if it still has that epoch, which each flush or load changes."""
 
-    syntax = "KV.DROP bucket [FORCE]"
+    syntax = "KV.DROP bucket [FORCE] [EPOCH epoch]"
     keeps_place = True
     bucket: BucketName
     force: bool = False
+    epoch: Annotated[int | None, integer("EPOCH", 0)] = None
 
 
 class StageEpoch(AdminCall[EpochIds]):

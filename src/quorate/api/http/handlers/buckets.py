@@ -55,6 +55,8 @@ class BucketDocument(msgspec.Struct, frozen=True):
     """Present only while data moves for a new n, r or w. `GET /v1/cluster/transfers` shows the progress."""
     may_write: bool | msgspec.UnsetType = msgspec.UNSET
     """Present, and false, only if the user lacks the right to write."""
+    epoch: int | msgspec.UnsetType = msgspec.UNSET
+    """Identifies the bucket's contents between two deletions, loads or rollbacks. It is absent if it is 0."""
 
 
 class DefaultsDocument(msgspec.Struct, frozen=True):
@@ -84,6 +86,8 @@ class BucketsDocument(msgspec.Struct, frozen=True):
     """True if some partitions could not be counted."""
     undo: list[UndoDocument] | msgspec.UnsetType = msgspec.UNSET
     """On the first page: the flushes and deletions that can be undone, if there are any."""
+    epochs_version: int | msgspec.UnsetType = msgspec.UNSET
+    """Rises whenever the `epoch` of any bucket changes. It is absent if it is 0."""
 
 
 def _json_type(declared: Property) -> Any:
@@ -133,13 +137,22 @@ async def list_buckets(call: Call) -> web.StreamResponse:
         for one in page.buckets:
             sizes[one.name]["dead_bytes"] = one.dead_bytes
     found = [
-        ListedBucket(name_of(name), store.bucket_properties(name), msgspec.UNSET, _may_write(call, name), **sizes[name])
+        ListedBucket(
+            name_of(name),
+            store.bucket_properties(name),
+            msgspec.UNSET,
+            _may_write(call, name),
+            _epoch(call, name),
+            **sizes[name],
+        )
         for name in sorted(sizes)
     ]
     more, incomplete = page.cursor or msgspec.UNSET, not page.complete or msgspec.UNSET
-    undos = [] if cursor else list_undos(store.admin.undo.versions(), call.account)
+    versions = store.admin.undo.versions()
+    undos = [] if cursor else list_undos(versions, call.account)
+    version = versions.epochs.changed or msgspec.UNSET
     return json_response(
-        BucketsDocument(found, store.bucket_properties(DEFAULTS), more, incomplete, undos or msgspec.UNSET)
+        BucketsDocument(found, store.bucket_properties(DEFAULTS), more, incomplete, undos or msgspec.UNSET, version)
     )
 
 
@@ -150,9 +163,8 @@ async def delete_bucket(call: Call) -> web.StreamResponse:
 
 async def get_bucket(call: Call) -> web.StreamResponse:
     bucket = call.path["bucket"]
-    return json_response(
-        BucketDocument(name_of(bucket), *_current_and_pending_properties(call, bucket), _may_write(call, bucket))
-    )
+    properties = _current_and_pending_properties(call, bucket)
+    return json_response(BucketDocument(name_of(bucket), *properties, _may_write(call, bucket), _epoch(call, bucket)))
 
 
 async def put_bucket(call: Call) -> web.StreamResponse:
@@ -221,6 +233,10 @@ def entries_of(page: KeysPage, with_values: bool) -> list[RangeEntry]:
 
 def _may_write(call: Call, bucket: bytes) -> bool | msgspec.UnsetType:
     return msgspec.UNSET if call.account.writes(bucket) else False
+
+
+def _epoch(call: Call, bucket: bytes) -> int | msgspec.UnsetType:
+    return call.store.admin.undo.versions().epochs.entry(bucket).live or msgspec.UNSET
 
 
 def _current_and_pending_properties(
