@@ -15,6 +15,7 @@ from quorate.api.dynamodb.shapes import Shape, one_of, structure, validation_err
 from quorate.data.session import Session
 from quorate.data.tables import completions, writes
 from quorate.data.tables.errors import TableError, WrongOperandType, invalid, invalid_parameter
+from quorate.data.tables.expressions import syntax
 from quorate.data.tables.expressions.evaluation import evaluate_in_steps, project, project_flat
 from quorate.data.tables.expressions.syntax import Constant
 from quorate.data.tables.limits import LONG_JSON_BYTES
@@ -25,6 +26,9 @@ from quorate.data.tables.writes import CHECK, DELETE_ITEM, PUT, UPDATE, Write, W
 from quorate.dynamo.requests import GetResult
 
 _RETURN_PARAMETERS: Final = frozenset(("ReturnValues", *CAPACITY_PARAMETER, *METRICS_PARAMETER))
+_EXPECTED_ITEM: Final = "QuorateExpectedItem"
+"""The dashboard's extension of DeleteItem: the whole item must equal this one. DynamoDB's own conditions cannot rule
+out an attribute that another client has added."""
 
 
 def apply_projection(item: Item, clauses: Clauses) -> Item:
@@ -85,7 +89,16 @@ def parse_write(kind: int, request: Document) -> ParsedWrite:
     if kind == PUT:
         return ParsedWrite(kind, request, checked_item(request["Item"]), parse_clauses(request, "ConditionExpression"))
     clauses = parse_clauses(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
+    if kind == DELETE_ITEM and _EXPECTED_ITEM in request:
+        clauses = _requiring_item(clauses, checked_item(request[_EXPECTED_ITEM]))
     return ParsedWrite(kind, request, checked_item(request["Key"]), clauses)
+
+
+def _requiring_item(clauses: Clauses, item: Item) -> Clauses:
+    is_equal = syntax.Call("=", (syntax.Path(()), Constant({"M": item})))
+    return clauses._replace(
+        condition=syntax.Call("AND", (clauses.condition, is_equal)) if clauses.condition else is_equal
+    )
 
 
 async def validate_write(call: Call, parsed: ParsedWrite) -> Write:
@@ -208,7 +221,14 @@ OPERATIONS: Final = {
     ),
     "DeleteItem": Operation(
         partial(write_item, DELETE_ITEM),
-        structure("TableName", "Key", **_LEADING_WRITE_PARAMETERS, **_TRAILING_WRITE_PARAMETERS, Key=ATTRIBUTES),
+        structure(
+            "TableName",
+            "Key",
+            **_LEADING_WRITE_PARAMETERS,
+            **_TRAILING_WRITE_PARAMETERS,
+            Key=ATTRIBUTES,
+            **{_EXPECTED_ITEM: ATTRIBUTES},
+        ),
     ),
     "UpdateItem": Operation(
         partial(write_item, UPDATE), structure("TableName", "Key", **_UPDATE_ITEM_PARAMETERS, Key=ATTRIBUTES)
