@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 
-from quorate.api.http.handlers.entries import SetEdit, _apply_edit
-from quorate.data import entries
+from quorate.api.http.handlers.entry_edits import DeleteEdit, Edit, ExpireEdit, RemoveEdit, SetEdit, _apply_edit
 from quorate.data.database import Database
 from quorate.data.run_command import run_command
 from quorate.data.session import Operation, Session
+from quorate.data.types import checked_edits
 from quorate.values.elements.elements import HASH
+from quorate.values.versions.context_tokens import encode_context
 from tests.support.clusters.redis_cluster import (
     RedisCluster,
     on_numbered_key,
@@ -205,7 +206,7 @@ def test_only_one_of_two_concurrent_console_saves_creates_a_new_string() -> None
     for number, content_type in ((cluster.first, "text/csv"), (cluster.second, "text/plain")):
         ports = cluster.ports[number]
         session = Session(Database(cluster.nodes[number], ports, ports, lambda: 0.5))
-        saving = entries.save_string(session, (b"b", b"{k}"), b"x", content_type, None)
+        saving = checked_edits.save_string(session, (b"b", b"{k}"), b"x", content_type, None)
         run_command(session, saving, partial(saved.__setitem__, content_type))
     cluster.world.run(100)
     assert saved == {"text/csv": True, "text/plain": False}
@@ -250,7 +251,7 @@ def save_operation(cluster: RedisCluster, number: int, value: bytes) -> Callable
     """Return the console's operation that saves `value`, with a context that is read now."""
     key = b"{k}%d" % number
     seen = cluster.get(cluster.first, key).context
-    return partial(entries.save_string, key=(b"b", key), value=value, content_type="text/csv", seen=seen)
+    return partial(checked_edits.save_string, key=(b"b", key), value=value, content_type="text/csv", seen=seen)
 
 
 @pytest.mark.extended
@@ -312,7 +313,7 @@ def test_a_console_field_edit_is_ordered_before_a_racing_write_or_is_refused(
     for number in range(16):
         cluster.call(cluster.first, on_numbered_key(number, "HSET @ f 1" + "".join(f" {one} x" for one in range(more))))
         key = (b"b", b"{k}%d" % number)
-        edit = partial(entries.set_member, key=key, kind=HASH, name=b"f", value=b"7", seen=b"1")
+        edit = partial(checked_edits.set_member, key=key, kind=HASH, name=b"f", value=b"7", seen=b"1")
         result = start_edit(cluster, cluster.second, 5, edit)
         race(cluster, (number, cluster.first, on_numbered_key(number, write)))
         found.add((*result, cluster.call(cluster.first, on_numbered_key(number, "HGET @ f"))))
@@ -361,3 +362,127 @@ def test_only_one_of_two_console_users_can_create_the_same_key(conflicts: str, k
         cluster.world.run(300)
         found.add((*one, *other, cluster.call(cluster.first, on_numbered_key(number, SIZE_COMMAND_BY_TYPE[kind]))))
     assert found == {(True, False, 1), (False, True, 1)}
+
+
+def edit_operation(number: int, edit: Edit) -> Callable[[Session], Operation[bool]]:
+    return partial(_apply_edit, key=(b"b", b"{k}%d" % number), edit=edit)
+
+
+def run_edit(cluster: RedisCluster, number: int, edit: Edit) -> Any:
+    results = start_edit(cluster, cluster.second, 0, edit_operation(number, edit))
+    cluster.world.run(500)
+    return results[0]
+
+
+def read_context(cluster: RedisCluster, number: int) -> str:
+    return encode_context(cluster.get(cluster.first, b"{k}%d" % number).context)
+
+
+def many_fields(count: int) -> str:
+    return "".join(f" {one} x" for one in range(count))
+
+
+CREATIONS_AND_WRITES = [
+    ("SET @ a", "SET @ b"),
+    ("INCR @", "INCR @"),
+    ("HSET @ f 1", "HSET @ g 1"),
+    ("SADD @ a", "SADD @ b"),
+    ("ZADD @ 1 a", "ZINCRBY @ 1 a"),
+    ("PFADD @ a", "PFADD @ b"),
+    ("SET @ a", "DEL @; SADD @ a"),
+    ("SET @ a", "KV.DROP b; SET @ a"),
+    ("HSET @" + many_fields(1_100), "HSET @ 5 y"),
+]
+
+
+@pytest.mark.extended
+@each_bucket_kind
+def test_a_console_delete_or_ttl_applies_only_to_the_version_that_was_read(conflicts: str) -> None:
+    cluster = tagged_cluster(f"conflicts={conflicts}")
+    for number, (creation, write) in enumerate(CREATIONS_AND_WRITES):
+        call = partial(call_on_key, cluster, number)
+        call(creation + "; wait 200")
+        outdated = read_context(cluster, number)
+        call(write + "; wait 200")
+        assert run_edit(cluster, number, DeleteEdit(outdated)) is False, write
+        assert run_edit(cluster, number, ExpireEdit(100, outdated)) is False, write
+        assert call("TTL @") == -1
+        for ttl_s, expected in ((100, (99, 100)), (0, (-1,))):
+            assert run_edit(cluster, number, ExpireEdit(ttl_s, read_context(cluster, number))) is True, write
+            assert call("TTL @") in expected
+        assert run_edit(cluster, number, DeleteEdit(read_context(cluster, number))) is True, write
+        assert call("EXISTS @") == 0
+
+
+def call_on_key(cluster: RedisCluster, number: int, line: str) -> Any:
+    return cluster.call(cluster.first, on_numbered_key(number, line))
+
+
+@each_bucket_kind
+def test_a_console_ttl_is_refused_for_a_key_that_has_expired(conflicts: str) -> None:
+    cluster = tagged_cluster(f"conflicts={conflicts}")
+    call_on_key(cluster, 0, "SET @ a PX 300")
+    seen = read_context(cluster, 0)
+    cluster.world.run(400)
+    assert [run_edit(cluster, 0, ExpireEdit(ttl_s, seen)) for ttl_s in (100, 0)] == [False, False]
+    assert call_on_key(cluster, 0, "EXISTS @") == 0
+
+
+@pytest.mark.extended
+@each_bucket_kind
+@pytest.mark.parametrize(
+    ("creation", "write", "read", "edit"),
+    [
+        ("SET @ 1", "SET @ 2", "GET @", DeleteEdit),
+        ("HSET @ f 1", "HSET @ f 2", "HGET @ f", DeleteEdit),
+        ("HSET @ f 1 g 1", "HSET @ f 2", "HGET @ f", lambda _: RemoveEdit("hash", "f", "1")),
+        ("ZADD @ 1 f 1 g", "ZADD @ 2 f", "ZSCORE @ f", lambda _: RemoveEdit("sorted-set", "f", "1")),
+        ("HSET @ g 1", "HSET @ f 2", "HGET @ f", lambda _: SetEdit("hash", "f", "7", exists=True, new=True)),
+    ],
+    ids=["string", "hash", "field", "score", "new field"],
+)
+def test_a_write_that_races_with_a_console_edit_survives(
+    conflicts: str, creation: str, write: str, read: str, edit: Callable[[str], Edit]
+) -> None:
+    cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
+    for number in range(20):
+        call_on_key(cluster, number, creation + "; wait 50")
+        result = start_edit(cluster, cluster.second, 5, edit_operation(number, edit(read_context(cluster, number))))
+        race(cluster, (number, cluster.first, on_numbered_key(number, write)))
+        found.add((*result, float(call_on_key(cluster, number, read) or 0)))
+    assert found == {(True, 2), (False, 2)}
+
+
+@pytest.mark.extended
+@each_bucket_kind
+def test_the_console_adds_and_removes_fields_of_a_large_hash_only_as_seen(conflicts: str) -> None:
+    cluster = tagged_cluster(f"conflicts={conflicts}")
+    call_on_key(cluster, 0, "HSET @" + many_fields(1_100))
+    edits = [SetEdit("hash", "f", value, exists=True, new=True) for value in "12"]
+    removals = [RemoveEdit("hash", "5", seen) for seen in "yxx"]
+    assert [run_edit(cluster, 0, one) for one in (*edits, *removals)] == [True, False, False, True, False]
+    assert call_on_key(cluster, 0, "HMGET @ f 5") == [b"1", None]
+
+
+def test_a_console_edit_of_a_field_keeps_the_fields_ttl() -> None:
+    cluster = tagged_cluster("conflicts=none")
+    expiry = call_on_key(cluster, 0, "HSET @ f 1 g 1; HEXPIRE @ 100 FIELDS 1 f; HPEXPIRETIME @ FIELDS 2 f g")
+    assert run_edit(cluster, 0, SetEdit("hash", "f", "2", seen="1")) is True
+    assert call_on_key(cluster, 0, "HGET @ f") == b"2"
+    assert call_on_key(cluster, 0, "HPEXPIRETIME @ FIELDS 2 f g") == expiry
+
+
+def test_the_console_removes_a_stream_entry_only_if_it_has_the_fields_that_were_seen() -> None:
+    cluster = tagged_cluster("conflicts=none")
+    call_on_key(cluster, 0, "XADD @ 1-0 f new")
+    results = [run_edit(cluster, 0, RemoveEdit("stream", "1-0", ["f", seen])) for seen in ("old", "new", "new")]
+    assert (results, call_on_key(cluster, 0, "XLEN @")) == ([False, True, False], 0)
+
+
+def test_a_bucket_is_not_deleted_if_it_has_another_epoch_than_was_seen() -> None:
+    cluster = tagged_cluster()
+    call_on_key(cluster, 0, "SET @ old; KV.DROP b EPOCH 0")
+    assert call_on_key(cluster, 0, "EXISTS @") == 0
+    call_on_key(cluster, 0, "SET @ new")
+    assert "meantime" in str(cluster.call(cluster.first, "KV.DROP b EPOCH 0"))
+    assert call_on_key(cluster, 0, "GET @") == b"new"

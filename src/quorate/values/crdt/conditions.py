@@ -33,8 +33,8 @@ from quorate.values.expiry.key_epochs import is_replaced_after
 
 def meets_conditions(buffer: EditBuffer, change: Change, elements: list[Element]) -> bool:
     conditions = change.conditions
-    if conditions & IF_KEY_PRESENT:
-        return bool(buffer.siblings) or read.has_data_elements(buffer.current_elements())
+    if conditions & IF_KEY_PRESENT and not (buffer.siblings or read.has_data_elements(buffer.current_elements())):
+        return False
     compares = conditions & (IF_SCORE_WITHIN | IF_GREATER | IF_LESS)
     return member_meets_conditions(change, len(elements) > 0, buffer.visible_value(elements) if compares else None)
 

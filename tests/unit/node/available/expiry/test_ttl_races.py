@@ -6,10 +6,10 @@ from itertools import product
 
 import pytest
 
-from quorate.data import entries
 from quorate.data.database import Database
 from quorate.data.run_command import run_command
 from quorate.data.session import Session as DataSession
+from quorate.data.types import checked_edits
 from quorate.values.elements.changes import (
     DELETE,
     EXCHANGE,
@@ -106,7 +106,7 @@ def test_saving_a_value_in_the_console_keeps_a_concurrent_ttl_change() -> None:
     seen = cluster.get(cluster.first, b"{k}").context
     cluster.part(cluster.first, cluster.fallback)
     session = DataSession(Database(node, ports, ports, lambda: 0.5))
-    saving = entries.save_string(session, (b"b", b"{k}"), b"b", "text/csv", seen)
+    saving = checked_edits.save_string(session, (b"b", b"{k}"), b"b", "text/csv", seen)
     assert MembershipCluster.call(cluster, lambda reply: run_command(session, saving, reply)) is True
     assert cluster.call(cluster.first, "TTL b:{k}") == 500
     cluster.on_both_sides("PERSIST b:{k}", "GET b:{k}")
