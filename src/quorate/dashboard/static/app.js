@@ -3,9 +3,10 @@
 import { drawActivity } from "./activity.js";
 import { get } from "./api.js";
 import { openData, setUpBrowser } from "./browser.js";
-import { drawBuckets, setUpBuckets } from "./buckets.js";
+import { setUpBuckets } from "./buckets.js";
 import { openCommands, setUpCommands } from "./commands.js";
-import { byId, clock, say } from "./dom.js";
+import { byId, clock } from "./dom.js";
+import { refresh } from "./follow.js";
 import { drawHealing } from "./healing.js";
 import { drawHealth, drawUnknownHealth } from "./health.js";
 import { drawHistory, setUpHistory } from "./history.js";
@@ -46,7 +47,7 @@ function showView() {
   const { view, names } = route();
   for (const name of VIEWS) byId(`view-${name}`).hidden = name !== view;
   for (const link of document.querySelectorAll("nav a")) link.ariaCurrent = link.hash === `#${view}` ? "page" : null;
-  if (view === "buckets") drawBuckets().catch((error) => say(byId("bucket-result"), error.message, true));
+  if (view === "buckets") refresh();
   if (view === "data") openData(...names);
   if (view === "commands") openCommands();
   wake();

@@ -1,7 +1,9 @@
 // The Commands view: a command line like redis-cli's.
 // Each request has its own connection, so the page remembers SELECT, and holds a transaction back until EXEC.
 
-import { byId, confirmed, h, prose, show } from "./dom.js";
+import { confirmed } from "./confirm.js";
+import { byId, h, prose, show } from "./dom.js";
+import { undoNotes } from "./flush.js";
 import { highlighted, parse } from "./json.js";
 import { shown } from "./names.js";
 import { call, fieldsOf, run, split } from "./redis.js";
@@ -112,8 +114,14 @@ async function execute(command) {
   if (name === "HELP")
     return h("p", {}, prose("Type the start of a command to see its summary. `COMMAND LIST` shows all commands."));
   if (DESTRUCTIVE.includes(name)) {
+    const bucket = { "KV.DROP": command[1], FLUSHDB: database === "0" ? undefined : `redis-db-${database}` }[name];
+    const notes = await undoNotes(bucket).catch(() => ["Whether this can be undone is unknown."]);
     byId("command").blur(); // Otherwise Chromium returns the focus without a caret.
-    const isWanted = await confirmed("Delete all of these keys?", command.map(shown).join(" "));
+    const isWanted = await confirmed({
+      question: "Delete all of these keys?",
+      subject: command.map(shown).join(" "),
+      notes,
+    });
     byId("command").focus();
     if (!isWanted) return h("p", { class: "note" }, "Not run.");
   }

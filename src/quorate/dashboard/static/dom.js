@@ -104,23 +104,6 @@ export const fact = (name, value, id) => h("div", {}, h("dt", {}, name), h("dd",
 /** Text in which `commands` appear as code. */
 export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 
-/** Resolves to true if the user confirms an action that destroys data. */
-export function confirmed(question, subject, action = "Delete") {
-  const dialog = byId("confirm");
-  byId("confirm-title").textContent = question;
-  byId("confirm-subject").textContent = subject;
-  byId("confirm-yes").textContent = action;
-  dialog.showModal();
-  return new Promise((resolve) => {
-    const answer = (yes) => () => {
-      dialog.close();
-      resolve(yes);
-    };
-    byId("confirm-yes").onclick = answer(true);
-    byId("confirm-no").onclick = dialog.oncancel = answer(false);
-  });
-}
-
 /** Say how something went, for eyes and for screen readers. */
 export function say(element, text, bad = false) {
   element.textContent = text;

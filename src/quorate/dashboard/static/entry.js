@@ -1,23 +1,29 @@
-// One key: its facts, its editor (`editors.js`), its TTL and its replicas.
+// The open key: reads it, watches it, and sends its edits.
+// The editor shows one version, `seen`, and every edit carries that. If another client changes the key, a notice
+// describes the change, but the editor keeps its version: a click must never apply to a value that has just appeared.
 
-import { accessTo, entryPath, get, send, where, whereOnAllSides } from "./api.js";
-import { drawCopies, pauseAfter } from "./copies.js";
-import { badge, byId, confirmed, duration, fact, h, number, say, show, size } from "./dom.js";
-import { addForm, editorOf, stringForm, TYPES } from "./editors.js";
-import { groupsOf } from "./groups.js";
-import { isLocal } from "./local.js";
-import { escaped, isTable, linkTo, shown } from "./names.js";
-import { showPlace } from "./ring.js";
+import { accessTo, entryPath, get, send } from "./api.js";
+import { byId, h, say, show } from "./dom.js";
+import { draftsOf } from "./drafts.js";
+import { absenceText, changesBetween, expiryText, refusalText } from "./entry-changes.js";
+import { hideReplicas, showReplicas } from "./entry-replicas.js";
+import { drawEntry } from "./entry-view.js";
+import { follow, isForbidden, refresh } from "./follow.js";
+import { escaped, same, shown } from "./names.js";
+import { failureText } from "./outcome.js";
 
 const PAGE_ROWS = 100;
 const REQUESTS_MAX = 100; // For one page of a search.
-const RETRY_MS = 1000;
-let current = null; // {bucket, key, after, text, reverse}. Replies for another one are dropped.
-let onEdited = () => {};
-let busy = false;
+const POLL_MS = 1000;
+const FIRST_PAGE = { after: null, text: "", reverse: false };
+/** `{bucket, key, view, drafts, seen, latest, absence, locked, error, reading}`. Replies for another one are dropped. */
+let current = null;
+const unsent = new Set(); // Edits as JSON, so that a double click sends one.
+let sending = Promise.resolve();
 
-export function watchEdits(listener) {
-  onEdited = listener;
+export function setUpEntry() {
+  byId("entry-show-news").addEventListener("click", () => reload(current));
+  follow("data", POLL_MS, watch);
 }
 
 export function closeEntry() {
@@ -25,267 +31,142 @@ export function closeEntry() {
   byId("entry").classList.remove("locked");
   show(byId("entry"), h("p", { class: "empty" }, "Choose a key to see and edit it."));
   say(byId("entry-result"), "");
-  byId("replicas-card").hidden = true;
+  drawNews([]);
+  hideReplicas();
 }
 
-export async function openEntry(bucket, key, view = {}) {
-  current = { after: null, text: "", reverse: false, ...view, bucket, key, timer: 0 };
+export async function openEntry(bucket, key) {
+  if (same(bucket, current?.bucket) && same(key, current?.key)) return;
+  closeEntry();
+  show(byId("entry"), h("h2", {}, shown(key)));
+  const own = { bucket, key, view: FIRST_PAGE, drafts: draftsOf(bucket, key) };
+  current = own;
+  await load(own);
+  if (own !== current || (own.error?.status >= 400 && own.error.status < 500)) return;
+  showReplicas(bucket, key); // They also show why a read has failed.
+  if (byId("entry").getBoundingClientRect().top > innerHeight / 2) byId("entry").scrollIntoView();
+}
+
+function reload(own, view = own.view) {
   say(byId("entry-result"), "");
-  if ((await load(current)) && byId("entry").getBoundingClientRect().top > innerHeight / 2)
-    byId("entry").scrollIntoView();
+  return load(own, view);
 }
 
-async function load(own) {
-  try {
-    const [entry, { locked }] = await Promise.all([readPage(own), accessTo(own.bucket)]);
-    if (own === current) {
-      draw(own, entry, locked);
-      followReplicas(own);
-    }
-    return entry;
-  } catch (error) {
-    if (own === current) {
-      show(byId("entry"), h("h2", {}, shown(own.key)));
-      byId("replicas-card").hidden = true;
-      say(byId("entry-result"), error.message, true);
-      if (error.status >= 500) followReplicas(own); // They show why the read has failed.
-    }
-    return null;
-  }
+/** Read the key, and show it. Resolves to true if that has worked. */
+async function load(own, view = own.view) {
+  const reading = Promise.all([readPage(own, view), accessTo(own.bucket)]);
+  own.reading = reading;
+  const [entry, access] = await reading.catch((error) => [error]);
+  if (own !== current || own.reading !== reading) return false;
+  own.reading = null;
+  own.error = access ? null : entry;
+  if (own.error) say(byId("entry-result"), `The key cannot be read: ${own.error.message}.`, true);
+  else draw(Object.assign(own, { view, locked: access.locked }), entry);
+  return !own.error;
 }
 
 /** Read a page of the key. A search repeats its request until the page is full. */
-async function readPage(own) {
+async function readPage(own, { after: first, text, reverse }) {
   const members = [];
-  for (let count = 1, { after } = own; ; count += 1) {
-    const query = `&limit=${PAGE_ROWS - members.length}&contains=${escaped(own.text)}&reverse=${own.reverse}${after === null ? "" : `&after=${escaped(after)}`}`;
+  for (let count = 1, after = first; ; count += 1) {
+    const query = `&limit=${PAGE_ROWS - members.length}&contains=${escaped(text)}&reverse=${reverse}${after === null ? "" : `&after=${escaped(after)}`}`;
+    const askedAtMs = Date.now();
     const entry = await get(entryPath(own.bucket, own.key) + query);
     members.push(...entry.members);
     ({ after } = entry);
-    if (!own.text || after === null || members.length >= PAGE_ROWS || count >= REQUESTS_MAX || own !== current)
-      return { ...entry, members };
-    byId("entry").querySelector("#member-search-go")?.replaceChildren("Searching …");
+    if (!text || after === null || members.length >= PAGE_ROWS || count >= REQUESTS_MAX || own !== current)
+      return { ...entry, members, expiresAtMs: entry.ttl_ms === null ? null : askedAtMs + entry.ttl_ms };
+    if (own.reading) byId("entry").querySelector("#member-search-go")?.replaceChildren("Searching …");
   }
 }
 
-/** Send one edit, and resolve to whether it is done. After a failure, what the user has typed stays. */
-async function post(bucket, key, edit) {
-  if (busy) return false;
-  busy = true;
-  say(byId("entry-result"), "");
+function draw(own, entry) {
+  if (entry.type === "none" && own.seen?.type !== "none") own.absence = absenceText(own.latest);
+  Object.assign(own, { seen: entry, latest: entry });
+  drawNews([]);
+  drawEntry(own, {
+    edit: (edit, fieldIds) => submit(own, entry, edit, fieldIds),
+    reload: () => reload(own),
+    turnTo: async (change) => {
+      if (await reload(own, { ...own.view, after: null, ...change }))
+        byId("entry").querySelector("#entry-rows")?.scrollTo({ top: 0 });
+    },
+  });
+}
+
+/** Compare the key with the version that is shown. If either has no value, there is nothing to lose by a redraw. */
+async function watch() {
+  const own = current;
+  if (!own || own.reading || unsent.size || isForbidden(own.error)) return;
+  const { seen } = own;
+  if (!seen) {
+    await reload(own);
+    return;
+  }
+  const entry = await readPage(own, own.view).catch((error) => {
+    own.error = error;
+  });
+  if (!entry || own !== current || own.seen !== seen || own.reading || unsent.size) return;
+  if ((entry.type === "none") !== (seen.type === "none")) {
+    say(byId("entry-result"), "");
+    draw(own, entry);
+  } else if (entry.type !== "none") {
+    own.latest = entry;
+    byId("entry").querySelector("#entry-ttl").textContent = expiryText(entry);
+    drawNews(changesBetween(seen, entry));
+  }
+}
+
+function drawNews(changes) {
+  const text = changes.length ? `This key has changed since it was shown. ${changes.join(" ")}` : "";
+  if (byId("entry-news-text").textContent !== text) byId("entry-news-text").textContent = text;
+  byId("entry-news").hidden = !text;
+}
+
+/** Queue an edit that the user has made while `seen` was shown. */
+function submit(own, seen, edit, fieldIds) {
+  const id = JSON.stringify([own.bucket, own.key, edit]);
+  const removes = edit.action === "delete" || edit.action === "remove" || edit.value === null;
+  const outdated = removes ? [] : own.drafts.outdated(fieldIds);
+  if (outdated.length) {
+    own.drafts.acknowledge(fieldIds);
+    const advice = "Compare your text with what is stored now, and save again to replace that.";
+    say(byId("entry-result"), `Not done: the ${outdated[0]} has changed since you began to type. ${advice}`, true);
+  } else if (!unsent.has(id)) {
+    unsent.add(id);
+    const onSaved = own.drafts.sending(fieldIds);
+    sending = sending
+      .then(() => apply(own, { seen, edit, fieldIds, removes, onSaved }))
+      .catch(reportError)
+      .finally(() => unsent.delete(id));
+  }
+}
+
+/** Send an edit, and show the key as it is afterwards. After a failure, what the user has typed stays. */
+async function apply(own, { seen, edit, fieldIds, removes, onSaved }) {
+  const report = (text, bad) => {
+    if (own === current) say(byId("entry-result"), text, bad);
+    else if (bad) say(byId("entry-result"), `${shown(own.key)}: ${text}`, true);
+  };
+  report("");
   try {
-    await send("POST", entryPath(bucket, key), { edit });
-    return true;
+    await send("POST", entryPath(own.bucket, own.key), { edit });
   } catch (error) {
-    const unknown = error.status === 504 || error.status === 0;
-    say(
-      byId("entry-result"),
-      unknown ? `Outcome unknown: ${error.message}. Reload the key.` : `Not done: ${error.message}.`,
+    const hasChanged = error.status === 412 || error.document?.type?.endsWith(":wrong-type");
+    if (!hasChanged || !(await load(own))) return report(failureText(error, "Reload the key."), true);
+    own.drafts.acknowledge(fieldIds);
+    refresh();
+    return report(
+      own.seen.type === "none" ? `Not done. ${own.absence}` : refusalText(edit, seen, own.seen, fieldIds),
       true,
     );
-    return false;
-  } finally {
-    busy = false;
   }
-}
-
-async function apply(own, edit) {
-  if (!(await post(own.bucket, own.key, edit))) return;
-  const entry = await load(own);
-  if (!entry) return;
-  onEdited(own.bucket, own.key, entry);
-  if (own === current) say(byId("entry-result"), edit.action === "delete" ? "Deleted." : "Saved.");
-}
-
-function draw(own, entry, locked) {
-  const { bucket, key } = own;
-  const exists = entry.type !== "none";
-  const edit = (change) => apply(own, change);
-  const button = (id, text, click, look = "quiet") =>
-    h("button", { type: "button", id, class: look, on: { click } }, text);
-  const view = (change) => openEntry(bucket, key, { ...own, after: null, ...change });
-  const remove = async () =>
-    (await confirmed("Delete this key?", `${shown(bucket)}: ${shown(key)}`)) && edit({ action: "delete" });
-  show(
-    byId("entry"),
-    h(
-      "div",
-      { class: "bar" },
-      h("h2", { id: "entry-key" }, shown(key) || "(empty)"),
-      h(
-        "div",
-        { class: "row" },
-        button("entry-reload", "Reload", () => view({ after: own.after })),
-        exists && button("entry-delete", "Delete …", remove, "danger writes"),
-      ),
-    ),
-    exists
-      ? [
-          h(
-            "dl",
-            { class: "facts" },
-            fact("Type", badge(entry.type), "entry-type"),
-            fact("Size, with the key", size(entry.size_bytes)),
-            entry.type !== "string" && fact(TYPES[entry.type].counts, number(entry.count), "entry-count"),
-            fact("Expires", entry.ttl_ms === null ? "never" : `in ${duration(entry.ttl_ms / 1000)}`, "entry-ttl"),
-            fact("Redis name", h("span", { class: "mono" }, shown(entry.redis_name)), "entry-name"),
-          ),
-          locked && h("p", { class: "note", id: "entry-locked" }, locked),
-          TYPES[entry.type]?.searchable && searchForm(own, entry.type, view),
-          editorOf(
-            entry,
-            edit,
-            (own.after !== null || entry.after !== null) &&
-              h(
-                "div",
-                { class: "row" },
-                own.after !== null && button("page-first", "First page", () => view({})),
-                entry.after !== null &&
-                  button("page-next", own.text ? "Search further" : "Next page", () => view({ after: entry.after })),
-              ),
-          ),
-          entry.type === "stream" && groupsOf(entry.redis_name),
-          ttlForm(entry, edit),
-        ]
-      : h("p", { class: "empty" }, "This key holds no value."),
-  );
-  byId("entry").classList.toggle("locked", Boolean(locked));
-  for (const area of byId("entry").querySelectorAll("textarea")) area.readOnly = Boolean(locked);
-}
-
-function searchForm(own, type, view) {
-  const text = h("input", {
-    id: "member-search",
-    type: "search",
-    value: own.text,
-    placeholder: `Search the ${TYPES[type].counts.toLowerCase()}`,
-    "aria-label": "Text to search for",
-    autocomplete: "off",
-    spellcheck: "false",
-  });
-  const submit = (event) => {
-    event.preventDefault();
-    view({ text: text.value });
-  };
-  const orders = TYPES[type].orders?.map((label, at) =>
-    h(
-      "button",
-      {
-        type: "button",
-        id: `order-${at}`,
-        "aria-pressed": String(own.reverse === Boolean(at)),
-        on: { click: () => view({ reverse: Boolean(at) }) },
-      },
-      label,
-    ),
-  );
-  return h(
-    "form",
-    { class: "row", role: "search", on: { submit } },
-    h("label", { class: "grow" }, text),
-    h("button", { id: "member-search-go", class: "quiet" }, "Search"),
-    orders && h("div", { class: "segments", role: "group", "aria-label": "Order" }, orders),
-  );
-}
-
-function ttlForm(entry, edit) {
-  const seconds = h("input", { id: "ttl-seconds", type: "number", min: 1, required: true });
-  const submit = (event) => {
-    event.preventDefault();
-    edit({ action: "expire", ttl: Number(seconds.value) });
-  };
-  return h(
-    "form",
-    { class: "row part writes", on: { submit } },
-    h("label", {}, "TTL in seconds", seconds),
-    h("button", { id: "ttl-set", class: "quiet" }, "Set TTL"),
-    entry.ttl_ms !== null &&
-      h(
-        "button",
-        { type: "button", id: "ttl-remove", class: "quiet", on: { click: () => edit({ action: "expire", ttl: 0 }) } },
-        "Never expire",
-      ),
-  );
-}
-
-export function newEntry(inBucket) {
-  closeEntry();
-  const bucket = h("input", { id: "new-bucket", value: shown(inBucket), spellcheck: "false" });
-  const key = h("input", { id: "new-key", spellcheck: "false", autocomplete: "off" });
-  const type = h(
-    "select",
-    { id: "new-type" },
-    ["string", ...Object.keys(TYPES)].map((name) => h("option", { value: name }, name)),
-  );
-  const chosenBucket = () => (bucket.value === shown(inBucket) ? inBucket : bucket.value);
-  const form = h("div");
-  const create = async (edit) => {
-    const names = [chosenBucket(), key.value];
-    if (!bucket.value || !key.value) return say(byId("entry-result"), "Enter a bucket and a key.", true);
-    if (isTable(names[0]))
-      return say(byId("entry-result"), "This name is for a table. Choose the table, and add an item there.", true);
-    if (!(await post(...names, edit))) return undefined;
-    location.hash = linkTo(...names);
-    return onEdited(...names, await get(entryPath(...names)));
-  };
-  const drawForm = () =>
-    show(
-      form,
-      type.value === "string"
-        ? stringForm({ value: "", content_type: "text/plain" }, null, create)
-        : addForm(type.value, create, false),
-    );
-  type.addEventListener("change", drawForm);
-  const offerTypes = async () => {
-    const { properties, locked } = bucket.value ? await accessTo(chosenBucket()).catch(() => ({})) : {};
-    if (!form.isConnected) return;
-    for (const option of type.options) {
-      option.disabled = Boolean(TYPES[option.value]?.appends && properties && properties.conflicts !== "none");
-      option.textContent = option.disabled ? `${option.value} (needs conflicts=none)` : option.value;
-    }
-    if (type.selectedOptions[0].disabled) {
-      type.value = "string";
-      drawForm();
-    }
-    byId("entry").classList.toggle("locked", Boolean(locked));
-    say(byId("entry-result"), locked ?? "", true);
-  };
-  bucket.addEventListener("change", offerTypes);
-  drawForm();
-  show(
-    byId("entry"),
-    h("h3", {}, "New key"),
-    h(
-      "div",
-      { class: "row" },
-      h("label", { class: "grow" }, "Bucket", bucket),
-      h("label", { class: "grow" }, "Key", key),
-      h("label", {}, "Type", type),
-    ),
-    form,
-  );
-  offerTypes();
-  (inBucket ? key : bucket).focus();
-}
-
-/** Show the key's copies, and keep them current while they are visible. */
-async function followReplicas(own) {
-  clearTimeout(own.timer);
-  let pauseMs = RETRY_MS;
-  if (!document.hidden && byId("view-data")?.hidden === false) {
-    const place = await (isLocal() ? whereOnAllSides : where)(own.bucket, own.key).catch((error) => error);
-    if (own !== current) return;
-    if (place instanceof Error) {
-      say(byId("replicas-agreement"), `The replicas cannot be read: ${place.message}.`, true);
-      if (place.status >= 400 && place.status < 500) return; // Each refusal goes to the audit log.
-    } else {
-      byId("replicas-card").hidden = false;
-      showPlace("replicas-ring", place);
-      drawCopies("replicas", place);
-      say(byId("replicas-agreement"), place.summary);
-      pauseMs = pauseAfter(place);
-    }
-  }
-  clearTimeout(own.timer);
-  own.timer = setTimeout(() => own === current && followReplicas(own), pauseMs);
+  onSaved();
+  if (removes) own.latest = null; // The key has not expired.
+  const isShown = await load(own);
+  refresh();
+  const done = removes ? "Deleted." : "Saved.";
+  if (own.error) return report(`${done} But the key cannot be read now: ${own.error.message}.`, true);
+  const hasSibling = isShown && edit.action === "save" && own.seen.siblings.length > 1;
+  return report(hasSibling ? "Saved as a sibling, because another client has written too. Merge the values." : done);
 }

@@ -1,126 +1,124 @@
 // The editor for one item of a table. It writes through DynamoDB's API, so indexes and streams get the change.
+// An update requires the edited attributes to be as they were shown, and a deletion the whole item.
 
 import { dynamodb } from "./api.js";
-import { byId, confirmed, h, say, show } from "./dom.js";
-import { field } from "./editors.js";
-import { bytesOf, shown } from "./names.js";
+import { confirmed, PERMANENT } from "./confirm.js";
+import { byId, say, show } from "./dom.js";
+import { preview } from "./entry-changes.js";
+import { onEnter } from "./fields.js";
+import { attributeRow, plain } from "./item-attributes.js";
+import { shown } from "./names.js";
+import { failureText } from "./outcome.js";
 
-const TYPES = {
-  S: "string",
-  N: "number",
-  B: "binary, base64",
-  BOOL: "boolean",
-  NULL: "null",
-  L: "list",
-  M: "map",
-  SS: "string set",
-  NS: "number set",
-  BS: "binary set",
-};
-const EXAMPLES = {
-  BOOL: "true",
-  NULL: "true",
-  L: '[{"S": "a"}]',
-  M: '{"a": {"N": "1"}}',
-  SS: '["a"]',
-  NS: '["1"]',
-  BS: '["YQ=="]',
-}; // These types are edited as JSON.
-const CHANGED = "the item exists already, or has changed since it was opened. Open it again";
+const CHANGES_MAX = 5;
 
-/** An attribute value as short text, without its type. */
-export function plain(value, isNested = false) {
-  const [[type, content]] = Object.entries(value);
-  if (type === "M")
-    return `{${Object.entries(content)
-      .map(([name, one]) => `${name}: ${plain(one, true)}`)
-      .join(", ")}}`;
-  if (type === "L") return `[${content.map((one) => plain(one, true)).join(", ")}]`;
-  if (Array.isArray(content)) return `<<${content.map((one) => plain({ [type[0]]: one }, true)).join(", ")}>>`;
-  return type === "NULL" ? "null" : type === "S" && isNested ? JSON.stringify(content) : String(content);
-}
+const readItem = async (TableName, Key) => (await dynamodb("GetItem", { TableName, Key, ConsistentRead: true })).Item;
 
-/** Open the item with this key, or a form for a new one. `onEdited(key, item)` is called after a write. */
-export async function editItem(TableName, key, isNew, onEdited) {
-  let item = key;
+/** Open the item with this key, or a form for a new one. `onEnded(text, isBad)` reports what has become of it. */
+export async function editItem(TableName, key, isNew, onEnded) {
+  // `seen` is the stored item that the form was filled from, if any. `made` counts the rows, for their ids.
+  const own = { TableName, key, onEnded, rows: [], made: 0 };
   try {
-    if (!isNew) item = (await dynamodb("GetItem", { TableName, Key: key })).Item;
-    if (!item) return onEdited(key, null);
+    own.seen = isNew ? undefined : await readItem(TableName, key);
   } catch (error) {
-    return say(byId("items-note"), error.message, true);
+    return onEnded(error.message, true);
   }
-  const names = [...new Set([...Object.keys(key), ...Object.keys(item).sort()])];
-  const rows = names.map((name, at) => attributeRow(at, name, item[name], Object.hasOwn(key, name), isNew));
-  const save = () =>
-    write(async () => {
-      const entries = rows.filter((one) => one.element.isConnected).map((one) => one.read());
-      const edited = Object.fromEntries(entries);
-      if (Object.keys(edited).length < entries.length) throw new Error("two attributes have the same name");
-      const Key = Object.fromEntries(Object.keys(key).map((name) => [name, edited[name]]));
-      if (!isNew)
-        return onEdited(
-          key,
-          (
-            await dynamodb("UpdateItem", {
-              TableName,
-              Key,
-              ...changes(item, edited, names[0]),
-              ReturnValues: "ALL_NEW",
-            })
-          ).Attributes,
-        );
-      await dynamodb("PutItem", { TableName, Item: edited, Expected: { [names[0]]: { Exists: false } } });
-      return onEdited(Key, edited);
-    });
-  byId("item-title").textContent = isNew
-    ? "New item"
-    : shown(
-        Object.values(key)
-          .map((value) => plain(value))
-          .join(" / "),
-      );
-  show(
-    byId("item-attributes"),
-    rows.map((one) => one.element),
-  );
+  if (!isNew && !own.seen) return onEnded("This item has been deleted, or has expired.", true);
+  fill(own, own.seen ?? key);
+  const title = Object.values(key).map((value) => plain(value));
+  byId("item-title").textContent = isNew ? "New item" : shown(title.join(" / "));
   byId("item-form").onsubmit = (event) => {
     event.preventDefault();
-    save();
+    write(own, "Saved.", () => save(own));
   };
+  byId("item-form").onkeydown = onEnter(() => byId("item-form").requestSubmit());
   byId("item-add").onclick = () => {
-    rows.push(attributeRow(rows.length, "", { S: "" }, false, true));
-    byId("item-attributes").append(rows.at(-1).element);
-    byId(`attribute-name-${rows.length - 1}`).focus();
+    const { element } = addRow(own, "", { S: "" }, true);
+    byId("item-attributes").append(element);
+    element.querySelector("input").focus();
   };
-  byId("item-delete").hidden = isNew;
   byId("item-delete").onclick = async () =>
-    (await confirmed("Delete this item?", byId("item-title").textContent)) &&
-    write(async () => {
-      await dynamodb("DeleteItem", { TableName, Key: key });
-      onEdited(key, null);
-    });
+    (await confirmed({ question: "Delete this item?", subject: byId("item-title").textContent, notes: [PERMANENT] })) &&
+    write(own, "Deleted.", () => dynamodb("DeleteItem", { TableName, Key: key, QuorateExpectedItem: own.seen }));
   byId("item-cancel").onclick = () => byId("item").close();
   say(byId("item-result"), "");
   byId("item").showModal();
   return byId("item").querySelector("textarea:not([readonly])")?.focus();
 }
 
+function addRow(own, name, value, isNew) {
+  own.rows.push(attributeRow(own.made, name, value, Object.hasOwn(own.key, name), isNew));
+  own.made += 1;
+  return own.rows.at(-1);
+}
+
+/** Fill the form from `item`. Rows that the user has edited, added or removed stay that way. */
+function fill(own, item) {
+  const touched = own.rows.filter((row) => row.name === null || row.isEdited() || !row.element.isConnected);
+  const visible = new Set(touched.filter((row) => row.element.isConnected));
+  own.rows = [];
+  for (const name of new Set([...Object.keys(own.key), ...Object.keys(item).sort()])) {
+    const kept = touched.find((row) => row.name === name);
+    if (kept) own.rows.push(kept);
+    else visible.add(addRow(own, name, item[name], !own.seen));
+  }
+  own.rows.push(...touched.filter((row) => !own.rows.includes(row)));
+  show(
+    byId("item-attributes"),
+    own.rows.filter((row) => visible.has(row)).map((row) => row.element),
+  );
+  byId("item-delete").hidden = !own.seen;
+}
+
+function save({ TableName, key, seen, rows }) {
+  const entries = rows.filter((one) => one.element.isConnected).map((one) => one.read());
+  const edited = Object.fromEntries(entries);
+  if (Object.keys(edited).length < entries.length) throw new Error("two attributes have the same name");
+  const [keyName] = Object.keys(key);
+  return seen
+    ? dynamodb("UpdateItem", { TableName, Key: key, ...changes(seen, edited, keyName) })
+    : dynamodb("PutItem", { TableName, Item: edited, Expected: { [keyName]: { Exists: false } } });
+}
+
 /** Close the editor if `action` succeeds. After a failure, what the user has typed stays. */
-async function write(action) {
+async function write(own, done, action) {
+  if (byId("item-save").disabled) return;
   byId("item-save").disabled = true;
   say(byId("item-result"), "");
   try {
     await action();
     byId("item").close();
+    own.onEnded(done, false);
   } catch (error) {
-    const reason = error.document?.__type?.endsWith("ConditionalCheckFailedException") ? CHANGED : error.message;
-    say(
-      byId("item-result"),
-      [0, 500].includes(error.status) ? `Outcome unknown: ${reason}. Open the item again.` : `Not done: ${reason}.`,
-      true,
-    );
+    const hasChanged = error.document?.__type?.endsWith("ConditionalCheckFailedException");
+    const text = hasChanged ? await catchUp(own) : failureText(error, "Open the item again.");
+    say(byId("item-result"), text, true);
   }
   byId("item-save").disabled = false;
+}
+
+/** After a refusal, show the item as it is now. Resolves to a text that says what has changed, and what to do. */
+async function catchUp(own) {
+  const before = own.seen;
+  if (!before) return "Not done: an item with this key exists already. Search for it to edit it.";
+  try {
+    own.seen = await readItem(own.TableName, own.key);
+  } catch (error) {
+    return `Not done: the item has changed since it was shown, and cannot be read now: ${error.message}.`;
+  }
+  if (!own.seen) {
+    byId("item-delete").hidden = true;
+    return "Not done: this item has been deleted, or has expired. Save to create it again.";
+  }
+  fill(own, own.seen);
+  const [old, now] = [before, own.seen].map((item) => new Map(Object.entries(item)));
+  const changed = [...new Set([...now.keys(), ...old.keys()])]
+    .filter((name) => JSON.stringify(old.get(name)) !== JSON.stringify(now.get(name)))
+    .map((name) => [name, `${shown(name)} is ${now.has(name) ? `now ${preview(plain(now.get(name)))}` : "gone"}`]);
+  // The form shows the others, but the user's text hides these.
+  const hidden = new Set(own.rows.filter((row) => row.isEdited() || !row.element.isConnected).map((row) => row.name));
+  const listed = changed.filter(([name], at) => at < CHANGES_MAX || hidden.has(name)).map(([, text]) => text);
+  return `Not done: the item has changed since it was shown${listed.length ? `: ${listed.join(", ")}` : ""}. Check the current version, and try again.`;
 }
 
 /** An update of only the edited attributes. It fails if another client has changed one of them, or deleted the item. */
@@ -134,71 +132,5 @@ function changes(before, after, keyName) {
     Expected: Object.fromEntries(
       [keyName, ...names].map((name) => [name, old.has(name) ? { Value: old.get(name) } : { Exists: false }]),
     ),
-  };
-}
-
-/** `{element, read}`. `read()` gives the name and the value, which is the same object unless it was edited. */
-function attributeRow(at, name, value, isKey, isNew) {
-  const [[type, content]] = Object.entries(value);
-  const hasName = !isNew || isKey;
-  const nameField = h("input", {
-    id: `attribute-name-${at}`,
-    class: "mono",
-    value: shown(name),
-    readonly: hasName,
-    required: true,
-    "aria-label": "Name",
-    placeholder: "name",
-    spellcheck: "false",
-    autocomplete: "off",
-  });
-  const typeField = h(
-    "select",
-    { id: `attribute-type-${at}`, disabled: isKey, "aria-label": `Type of ${shown(name)}` },
-    Object.entries(TYPES).map(([kind, label]) => h("option", { value: kind, selected: kind === type }, label)),
-  );
-  const { area, read, binary } = field(type in EXAMPLES ? JSON.stringify(content) : content, {
-    id: `attribute-value-${at}`,
-    rows: 1,
-    readonly: isKey && !isNew,
-    "aria-label": `Value of ${shown(name)}`,
-  });
-  const initial = area.value;
-  typeField.addEventListener("change", () => {
-    area.placeholder = EXAMPLES[typeField.value] ?? "";
-  });
-  const remove = h(
-    "button",
-    {
-      type: "button",
-      class: "danger writes",
-      id: `attribute-remove-${at}`,
-      "aria-label": `Remove ${shown(name)}`,
-      on: { click: () => element.remove() },
-    },
-    "Remove",
-  );
-  const element = h(
-    "li",
-    {},
-    nameField,
-    typeField,
-    h("div", {}, area, binary && h("span", { class: "note" }, "base64")),
-    isKey ? h("span", { class: "note" }, "key") : remove,
-  );
-  const edited = () => {
-    const text = new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytesOf(read()));
-    try {
-      return { [typeField.value]: typeField.value in EXAMPLES ? JSON.parse(text) : text };
-    } catch {
-      throw new Error(`the value of ${nameField.value} must be JSON, such as ${EXAMPLES[typeField.value]}`);
-    }
-  };
-  return {
-    element,
-    read: () => [
-      hasName ? name : nameField.value,
-      area.value === initial && typeField.value === type ? value : edited(),
-    ],
   };
 }

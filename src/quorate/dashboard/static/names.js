@@ -44,6 +44,9 @@ export const unescaped = (text) =>
 
 export const same = (one, other) => one !== undefined && other !== undefined && escaped(one) === escaped(other);
 
+/** Identifies a key among all buckets, in a form that fits into an address. */
+export const entryId = (bucket, key) => `${escaped(bucket)}/${escaped(key)}`;
+
 /** The address of a bucket, or of one of its keys, in the browser. */
 export const linkTo = (bucket, key) => `#data/${escaped(bucket)}${key === undefined ? "" : `/${escaped(key)}`}`;
 

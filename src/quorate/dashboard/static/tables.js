@@ -1,10 +1,14 @@
-// A DynamoDB table: its schema, and its items in columns. `item.js` edits one of them.
+// A DynamoDB table: its items in columns, and the forms that query them. `item.js` edits one of them.
 
 import { accessTo, dynamodb } from "./api.js";
-import { byId, counted, fact, h, say, show, table } from "./dom.js";
-import { editItem, plain } from "./item.js";
+import { byId, counted, h, say, show } from "./dom.js";
+import { onEnter } from "./fields.js";
+import { follow, isForbidden, refresh, updateTable } from "./follow.js";
+import { editItem } from "./item.js";
+import { plain } from "./item-attributes.js";
 import { itemCountOf } from "./item-count.js";
 import { shown, TABLE_PREFIX } from "./names.js";
+import { drawSchema, indexesOf, keysOf, shapeOf, typeOf } from "./table-schema.js";
 
 const PAGE_ITEMS = 50;
 const FILTERED_ITEMS = 500; // Read by each further request, if a filter leaves the page short.
@@ -12,25 +16,16 @@ const REQUESTS_MAX = 40; // For one page.
 const ROWS_MAX = 2000;
 const COLUMNS_MAX = 30;
 const PREVIEW_LETTERS = 200;
-const TYPES = { S: "string", N: "number", B: "binary" };
+const POLL_MS = 3000;
+const COUNT_POLL_MS = 30000; // Counting scans the items.
 const itemCount = h("span");
 let current = null; // The table's description.
 let opened = null; // The name of the table. Replies for another one are dropped.
 let latestCount = null; // Replies for earlier counts are dropped.
-let result = null; // {request, items, token, isRead, isOwn}
+let result = null; // {request, items, start, token, isRead, isOwn, running, error, isRefused}. `start` is the token of the first item.
+let isRefused = false; // The user may not read the table.
 
 const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
-const indexesOf = (description) => [
-  ...(description.LocalSecondaryIndexes ?? []),
-  ...(description.GlobalSecondaryIndexes ?? []),
-];
-const keysOf = ({ KeySchema }, kind) =>
-  KeySchema.filter((one) => !kind || one.KeyType === kind).map((one) => one.AttributeName);
-const typeOf = (name) => current.AttributeDefinitions.find((one) => one.AttributeName === name).AttributeType;
-const described = (holder, kind) =>
-  keysOf(holder, kind)
-    .map((name) => `${shown(name)} (${TYPES[typeOf(name)]})`)
-    .join(", ") || "none";
 const chosenIndex = () => indexesOf(current).find((index) => index.IndexName === byId("query-index").value);
 
 export function setUpTables() {
@@ -43,7 +38,7 @@ export function setUpTables() {
   onSubmit("statement-form", () => run({ Statement: byId("statement").value }));
   byId("statement").addEventListener(
     "keydown",
-    (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && byId("statement-form").requestSubmit(),
+    onEnter(() => byId("statement-form").requestSubmit()),
   );
   byId("query-index").addEventListener("change", drawQueryFields);
   byId("items-more").addEventListener("click", () => load(result));
@@ -53,19 +48,32 @@ export function setUpTables() {
       current &&
       editItem(
         current.TableName,
-        Object.fromEntries(keysOf(current).map((name) => [name, { [typeOf(name)]: "" }])),
+        Object.fromEntries(keysOf(current).map((name) => [name, { [typeOf(current, name)]: "" }])),
         true,
         onEdited,
       ),
   );
+  follow("data", POLL_MS, reload);
+  follow("data", COUNT_POLL_MS, drawCount);
 }
 
-export async function openTable(name) {
-  [opened, current, result] = [name, null, null];
-  byId("table-title").textContent = name;
-  for (const id of ["table-facts", "table-indexes", "query-keys", "items"]) show(byId(id));
+export function closeTable() {
+  [opened, current, result, isRefused] = [null, null, null, false];
+  for (const id of ["table-facts", "table-indexes", "query-keys", "items", "items-result"]) show(byId(id));
   byId("items-more").hidden = true;
-  itemCount.textContent = "…";
+}
+
+export function openTable(name) {
+  closeTable();
+  opened = name;
+  byId("table-title").textContent = name;
+  reload();
+}
+
+/** Read the table's description, and repeat the query. The table may have been deleted, brought back or replaced. */
+async function reload() {
+  const name = opened;
+  if (name === null || isRefused) return;
   try {
     const [{ Table }, { TimeToLiveDescription }] = await Promise.all(
       ["DescribeTable", "DescribeTimeToLive"].map((operation) => dynamodb(operation, { TableName: name })),
@@ -73,49 +81,38 @@ export async function openTable(name) {
     const { locked } = await accessTo(TABLE_PREFIX + name);
     if (name !== opened) return;
     for (const id of ["table-view", "item"]) byId(id).classList.toggle("locked", Boolean(locked));
+    const isSame = current && shapeOf(current) === shapeOf(Table);
     current = Table;
-    drawSchema(TimeToLiveDescription.AttributeName);
-    byId("statement").value = `SELECT * FROM ${quoted(name)}`;
-    query();
+    drawSchema(Table, TimeToLiveDescription.AttributeName, itemCount);
+    await (isSame ? repeatQuery() : begin());
   } catch (error) {
-    if (name === opened) say(byId("items-note"), error.message, true);
+    if (name !== opened) return;
+    const isGone = error.document?.__type?.endsWith("ResourceNotFoundException");
+    if (isGone) closeTable();
+    [opened, isRefused] = [name, isForbidden(error)];
+    say(byId("items-note"), isGone ? "This table does not exist." : error.message, true);
   }
 }
 
-function drawSchema(ttl) {
+async function repeatQuery() {
+  const old = result;
+  if (!old?.isRead || old.running || old.isRefused) return;
+  const { start, token, items } = old;
+  const fresh = { request: old.request, isRead: true, items: [], start, token: start };
+  const isWanted = () => old === result && !old.running && old.token === token;
+  await read(fresh, Math.max(PAGE_ITEMS, items.length), isWanted);
+  if (!isWanted()) return;
+  result = fresh;
+  drawItems();
+  if (fresh.items.length !== items.length) drawCount();
+}
+
+/** Show the first items of a table that was not shown before. */
+function begin() {
   const indexes = indexesOf(current);
-  show(
-    byId("table-facts"),
-    fact("Partition key", described(current, "HASH")),
-    fact("Sort key", described(current, "RANGE")),
-    fact("TTL attribute", shown(ttl ?? "none")),
-    fact("Stream", current.StreamSpecification?.StreamViewType ?? "off"),
-    fact("Items", itemCount, "table-count"),
-  );
+  itemCount.textContent = "…";
   drawCount();
-  if (indexes.length) {
-    table(
-      byId("table-indexes"),
-      ["index", "kind", "partition key", "sort key", "attributes"],
-      indexes.map((index) =>
-        h(
-          "tr",
-          {},
-          h("th", { scope: "row" }, index.IndexName),
-          h("td", {}, !index.IndexStatus ? "local" : index.IndexStatus === "ACTIVE" ? "global" : "global, being built"),
-          h("td", {}, described(index, "HASH")),
-          h("td", {}, described(index, "RANGE")),
-          h(
-            "td",
-            {},
-            index.Projection.ProjectionType === "ALL"
-              ? "all"
-              : ["keys", ...(index.Projection.NonKeyAttributes ?? [])].map(shown).join(", "),
-          ),
-        ),
-      ),
-    );
-  }
+  byId("statement").value = `SELECT * FROM ${quoted(opened)}`;
   show(
     byId("query-index"),
     h("option", { value: "" }, "the table"),
@@ -123,9 +120,11 @@ function drawSchema(ttl) {
   );
   byId("query-index").parentElement.hidden = !indexes.length;
   drawQueryFields();
+  query();
 }
 
 async function drawCount() {
+  if (!current) return;
   const own = { name: opened };
   latestCount = own;
   const text = await itemCountOf(own.name);
@@ -139,7 +138,7 @@ function drawQueryFields() {
       h(
         "label",
         { class: "grow" },
-        `${shown(name)}${typeOf(name) === "B" ? ", in base64" : ""}`,
+        `${shown(name)}${typeOf(current, name) === "B" ? ", in base64" : ""}`,
         h("input", {
           id: `query-key-${at}`,
           type: "search",
@@ -161,26 +160,35 @@ function query() {
   const where = given.length ? ` WHERE ${given.map(([name]) => `${quoted(name)} = ?`).join(" AND ")}` : "";
   run({
     Statement: `SELECT * FROM ${quoted(current.TableName)}${index ? `.${quoted(index.IndexName)}` : ""}${where}`,
-    Parameters: given.length ? given.map(([name, text]) => ({ [typeOf(name)]: text })) : undefined,
+    Parameters: given.length ? given.map(([name, text]) => ({ [typeOf(current, name)]: text })) : undefined,
   });
 }
 
 function run(request) {
   if (result?.running && !result.isRead) return; // A double click must not repeat a write.
   result = { request, items: [], isRead: /^(\s|--.*\n|\/\*[\s\S]*?\*\/)*select\b/i.test(request.Statement) };
+  say(byId("items-result"), "");
   load(result);
 }
 
 async function load(own) {
   if (own.running) return;
-  if (own.items.length >= ROWS_MAX) own.items = [];
-  const wanted = own.items.length + PAGE_ITEMS;
-  Object.assign(own, { running: true, error: "" });
+  if (own.items.length >= ROWS_MAX) Object.assign(own, { items: [], start: own.token });
+  own.running = true;
   say(byId("items-note"), "Running …");
+  await read(own, own.items.length + PAGE_ITEMS, () => own === result);
+  own.running = false;
+  if (own === result) drawItems();
+  if (!own.isRead) drawCount();
+}
+
+/** Run the request of `own` until that has `wanted` items. */
+async function read(own, wanted, isWanted) {
+  own.error = "";
   try {
     for (
       let count = 0;
-      count < REQUESTS_MAX && own === result && own.items.length < wanted && (!count || own.token);
+      count < REQUESTS_MAX && isWanted() && own.items.length < wanted && (!count || own.token);
       count += 1
     ) {
       const page = await dynamodb("ExecuteStatement", {
@@ -195,10 +203,8 @@ async function load(own) {
     }
   } catch (error) {
     own.error = !own.isRead && [0, 500].includes(error.status) ? `Outcome unknown: ${error.message}` : error.message;
+    own.isRefused = error.status === 400;
   }
-  own.running = false;
-  if (own === result) drawItems();
-  if (!own.isRead) drawCount();
 }
 
 function drawItems() {
@@ -206,7 +212,7 @@ function drawItems() {
   const keys = isOwn ? keysOf(current) : [];
   const present = new Set(items.flatMap((item) => Object.keys(item)));
   const columns = [...new Set([...keys.filter((name) => present.has(name)), ...[...present].sort()])];
-  table(
+  updateTable(
     byId("items"),
     columns.slice(0, COLUMNS_MAX).map(shown),
     items.map((item, at) => row(item, at, columns.slice(0, COLUMNS_MAX), keys)),
@@ -224,11 +230,11 @@ function drawItems() {
 
 function row(item, at, columns, keys) {
   const hasKey = keys.length > 0 && keys.every((name) => Object.hasOwn(item, name));
-  const open = () =>
-    editItem(current.TableName, Object.fromEntries(keys.map((name) => [name, item[name]])), false, onEdited);
+  const key = Object.fromEntries(keys.map((name) => [name, item[name]]));
+  const open = () => editItem(current.TableName, key, false, onEdited);
   return h(
     "tr",
-    {},
+    { data: { key: JSON.stringify(key) } },
     columns.map((name, column) => {
       const text = Object.hasOwn(item, name) ? shown(plain(item[name]).slice(0, PREVIEW_LETTERS)) : "";
       if (column || !hasKey) return h("td", { title: text }, text);
@@ -241,14 +247,7 @@ function row(item, at, columns, keys) {
   );
 }
 
-/** Update the list after an edit, without losing the query. `item` is null if it was deleted. */
-function onEdited(key, item) {
-  if (!result) return;
-  const at = result.items.findIndex((one) =>
-    Object.keys(key).every((name) => JSON.stringify(one[name]) === JSON.stringify(key[name])),
-  );
-  if (result.isOwn) result.items.splice(Math.max(0, at), at < 0 ? 0 : 1, ...(item ? [item] : []));
-  drawItems();
-  if (at < 0 || !item) drawCount();
-  say(byId("items-note"), item ? "Saved." : "Deleted.");
+function onEdited(text, isBad) {
+  say(byId("items-result"), text, isBad);
+  refresh();
 }

@@ -1,0 +1,50 @@
+// Form fields for stored values. Each is `{area, read, binary}`. A value that a text field would alter is edited as base64.
+
+import { h } from "./dom.js";
+import { bytesOf } from "./names.js";
+
+export const KEYS_HINT = "Enter saves a single line, and Shift+Enter adds a line. Ctrl+Enter always saves.";
+
+/** A field for a value of any length. Browsers turn carriage returns into line feeds. */
+export function field(value, props) {
+  const crlf = typeof value === "string" && value.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(value);
+  const binary = typeof value !== "string" || (!crlf && value.includes("\r"));
+  const area = h("textarea", { spellcheck: "false", ...props });
+  area.value = binary
+    ? (value.base64 ?? btoa(Array.from(bytesOf(value), (byte) => String.fromCharCode(byte)).join("")))
+    : value;
+  const read = () =>
+    binary ? { base64: area.value.replace(/\s/g, "") } : crlf ? area.value.replaceAll("\n", "\r\n") : area.value;
+  return { area, read, binary };
+}
+
+/** A field for one line of text. */
+export function lineField(value, props) {
+  const area = h("input", { autocomplete: "off", spellcheck: "false", value, ...props });
+  return { area, read: () => area.value, binary: false };
+}
+
+/** A handler of `keydown` that calls `submit` for the keys in `KEYS_HINT`. */
+export const onEnter = (submit) => (event) => {
+  const { target } = event;
+  if (event.key !== "Enter" || event.isComposing || !target.matches("textarea:not([readonly])")) return;
+  if (!event.ctrlKey && !event.metaKey && (event.shiftKey || target.value.includes("\n"))) return;
+  event.preventDefault();
+  submit();
+};
+
+export function form(props, submit, ...children) {
+  const element = h("form", props, children);
+  element.addEventListener("submit", (event) => {
+    event.preventDefault();
+    submit();
+  });
+  element.addEventListener(
+    "keydown",
+    onEnter(() => element.requestSubmit()),
+  );
+  return element;
+}
+
+export const button = (id, text, click, look = "quiet") =>
+  h("button", { type: "button", id, class: look, on: { click } }, text);
