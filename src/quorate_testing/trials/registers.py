@@ -16,7 +16,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import slot_of_name
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import Command, Safety, encode
+from quorate.client.wire.protocol import NO_SLOT, Command, Safety, encode
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Sibling
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
@@ -112,7 +112,7 @@ class RegisterLoad:
     async def _send_request(self, client: RegisterClient, node: int, request: GetRequest | PutRequest) -> None:
         command, invoked_us = command_of(request), self.now_us
         if node:
-            command = command.to_any_node()
+            command.slot = NO_SLOT
         command.repeated = isinstance(request, PutRequest) and request.repeated
         result: GetResult | PutResult | Failure | None
         try:

@@ -26,7 +26,7 @@ from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.reply_codes import ReplyCode
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import Command
+from quorate.client.wire.protocol import NO_SLOT, Command
 from quorate.dynamo.versions.record import VersionVector
 from quorate.values.versions.context_tokens import decode_context
 from quorate.values.versions.contexts import without_unread_strings
@@ -310,7 +310,7 @@ class Client:
     async def _execute(self, command: Command, bucket: bytes) -> Any:
         assert self._calls is not None, "it is connected first"
         if self._rng.chance(0.5):
-            command = command.to_any_node()
+            command.slot = NO_SLOT
         return await self._calls.execute(command, bucket, None)
 
     def _choose_context(self, bucket: bytes, key: bytes) -> tuple[str | None, Source]:

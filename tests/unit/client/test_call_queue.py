@@ -8,7 +8,8 @@ import pytest
 
 from quorate.base.limits import CALL_WAITING_MAX_MS
 from quorate.client.connections import streams as module
-from quorate.client.connections.streams import CLOSED, FULL, CallQueue
+from quorate.client.connections.streams import CallQueue
+from quorate.client.policy.window import CLOSED, FULL
 
 
 @pytest.fixture
@@ -90,7 +91,7 @@ def test_the_newest_call_goes_first_while_callers_give_up(loop) -> None:
     queue = CallQueue()
     old, new = join_queue(loop, queue, 100, 5_000), join_queue(loop, queue, 990, 5_000)
     retry = join_queue(loop, queue, 995, 5_000, retry=True)
-    queue.note_departure(1_000, 1_000)
+    queue.order.note_departure(1_000, 1_000)
     queue.admit_waiting(2, 1_000)
     assert retry.done() and new.done() and not old.done()
 
@@ -98,7 +99,7 @@ def test_the_newest_call_goes_first_while_callers_give_up(loop) -> None:
 @pytest.mark.parametrize(("old_ms", "now_ms"), [(100, 1_400), (1_900, 2_000)])
 def test_the_oldest_call_goes_first_once_it_has_outwaited_the_others_or_none_gives_up(loop, old_ms, now_ms) -> None:
     queue = CallQueue()
-    queue.note_departure(1_000, 1_000)
+    queue.order.note_departure(1_000, 1_000)
     old, new = join_queue(loop, queue, old_ms, 5_000), join_queue(loop, queue, now_ms, 5_000)
     queue.admit_waiting(1, now_ms)
     assert old.done() and not new.done()

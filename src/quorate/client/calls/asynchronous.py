@@ -12,12 +12,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from ssl import SSLContext
 from time import monotonic
 from typing import NoReturn
 
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import (
+    BYTES_PER_MS_MIN,
     CALLS_IN_FLIGHT_MAX,
     CONNECTIONS_PER_NODE,
     LOGIN_PATIENCE_MS,
@@ -26,17 +28,26 @@ from quorate.base.limits import (
 )
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
-from quorate.client.connections.streams import CLOSED, LONG_ITERATION_MS, StreamNode, Traffic, now_ms
+from quorate.client.connections.streams import LONG_ITERATION_MS, StreamNode, Traffic, now_ms
 from quorate.client.index_checks import IndexChecks
 from quorate.client.isolation import ISOLATION
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
+from quorate.client.policy.window import CLOSED, Place
 from quorate.client.read_collections import ReadCollections
 from quorate.client.running_transaction import refuse_write_in_transaction
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, refused_as_late
+from quorate.client.wire.protocol import (
+    LARGE_BYTES,
+    AttemptFailure,
+    Command,
+    FailureKind,
+    Reply,
+    Safety,
+    refused_as_late,
+)
 
 
 class Session:
@@ -79,26 +90,37 @@ class Session:
         for connection in list(self.traffic.connections):
             connection.abort(FailureKind.LOST, CLOSED)
         self.traffic.queue.close()
+        self.traffic.window.close()
         self.traffic.forget()
         return housekeeper
 
-    async def execute(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
+    async def execute(self, command: Command, bucket: bytes, total_ms: float, place: Place | None = None) -> Reply:
+        """Run `command` with retries. `place` is set once the window has admitted a large call."""
         if self.closed:
             raise CallerError("the client is closed; connect again")
-        self._retry_budget.calls += 1
         traffic = self.traffic
-        waited = len(traffic.queue.calls) > 0 or traffic.in_flight >= CALLS_IN_FLIGHT_MAX
+        is_crowded = len(traffic.queue.calls) > 0 or traffic.in_flight >= CALLS_IN_FLIGHT_MAX
+        waited = is_crowded and place is None and command.size_bytes <= LARGE_BYTES
         if waited:
             await self._wait_in_queue(command, bucket, total_ms)
+        # This repeats `is_large`, to spare each small call a function call.
+        is_large = command.size_bytes > LARGE_BYTES or (
+            command.safety is Safety.READ and traffic.window.reply_bytes > 0
+        )
+        if is_large and place is None:
+            return await self._execute_in_window(command, bucket, total_ms)
+        self._retry_budget.calls += 1
         started_ms = monotonic() * 1000.0
         node = self._choose_first_node(command, bucket)
         if node is None:
-            return await self._run_with_retries(None, command, bucket, None, 0.0, total_ms, started_ms)
-        if not (node.connections or waited):
+            return await self._run_with_retries(None, command, bucket, None, 0.0, total_ms, started_ms, place)
+        if not (node.connections or waited) and place is None:
             # Queue the call, because connecting takes several loop iterations, and the program may start many more
             # calls before the current iteration ends.
             await self._wait_in_queue(command, bucket, total_ms)
             started_ms = monotonic() * 1000.0
+        if place is None:
+            command.transfer_ms = traffic.in_flight * command.size_bytes / BYTES_PER_MS_MIN
         command.address = node.address
         far_ms = self.router.far_ms(bucket, command)
         attempt_ms = self.router.attempt_ms(node, command, total_ms, total_ms, 0, far_ms)
@@ -119,7 +141,27 @@ class Session:
             if node.failures:
                 node.on_success()
             return reply
-        return await self._run_with_retries(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
+        return await self._run_with_retries(node, command, bucket, reply, attempt_ms, total_ms, started_ms, place)
+
+    async def _execute_in_window(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
+        """Run a large call once the window has room for it. Its time limit starts then."""
+        window, joined_ms = self.traffic.window, now_ms()
+        admission: asyncio.Future[str] = self.traffic.loop.create_future()
+        place = Place([command], total_ms, joined_ms, partial(_resolve, admission))
+        try:
+            window.join(place)
+            self.traffic.watch()
+            if admission.done():  # The program may start many more calls before this iteration of the loop ends.
+                await asyncio.sleep(0)
+            self._end_wait(await admission, command, bucket, total_ms, joined_ms)
+            reply = await self.execute(command, bucket, total_ms, place)
+            window.note_outcome(command, reply, now_ms())
+            return reply
+        except QuorateError as error:
+            window.note_outcome(command, error, now_ms())
+            raise
+        finally:
+            window.leave(place, now_ms())
 
     def _on_cancelled(self, node: StreamNode, command: Command) -> None:
         """Handle a call that was cancelled while it waited for a reply, as by the application's own shorter timeout."""
@@ -144,7 +186,10 @@ class Session:
         Raises an error if the call is not admitted in time.
         """
         joined_ms = now_ms()
-        reason = await self.traffic.wait_for_room(total_ms, retry=False)
+        self._end_wait(await self.traffic.wait_for_room(total_ms, retry=False), command, bucket, total_ms, joined_ms)
+
+    def _end_wait(self, reason: str, command: Command, bucket: bytes, total_ms: float, joined_ms: float) -> None:
+        """Record a call's time in a queue. Raises an error if there is a `reason` why it was not admitted."""
         now = now_ms()
         command.waited_ms += now - joined_ms
         if reason or self.closed:
@@ -160,6 +205,7 @@ class Session:
         attempt_ms: float,
         total_ms: float,
         started_ms: float,
+        place: Place | None,
     ) -> Reply:
         """Retry `command` according to the retry policy, after its first attempt at `node` failed with `reply`."""
         operation = Operation(self.router, self._retry_budget, command, bucket, total_ms, started_ms)
@@ -169,6 +215,9 @@ class Session:
             elif command.accepts(reply):
                 operation.succeeded(node)
                 return reply
+            elif not self.closed and self.traffic.window.try_restart(command, place, now_ms()):
+                node.renew()  # Otherwise the unwanted replies would delay the new attempts.
+                return await self._execute_in_window(command, bucket, total_ms)
             else:
                 if refused_as_late(reply):
                     node.renew()
@@ -364,6 +413,11 @@ class Session:
             node, command = next(steps)
             while True:
                 node, command = steps.send(await self._send_with_own_timer(node, command, timeout_ms))
+
+
+def _resolve(admission: asyncio.Future[str], reason: str) -> None:
+    if not admission.done():  # Otherwise its caller was cancelled.
+        admission.set_result(reason)
 
 
 def _withdraw(node: StreamNode, command: Command) -> None:

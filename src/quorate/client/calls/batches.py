@@ -50,10 +50,10 @@ def _split_into_batches(commands: Sequence[Command]) -> Iterator[list[Command]]:
     batch: list[Command] = []
     size = 0
     for command in commands:
-        size += len(command.head)
+        size += command.size_bytes
         if batch and (len(batch) == _BATCH_COMMANDS_MAX or size > _BATCH_BYTES_MAX):
             yield batch
-            batch, size = [], len(command.head)
+            batch, size = [], command.size_bytes
         batch.append(command)
     if batch:
         yield batch

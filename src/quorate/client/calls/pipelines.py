@@ -105,6 +105,7 @@ def _collect_replies(
         spent_ms = node.heard_ms - sent_ms
     for call, reply in zip(calls, replies, strict=True):
         call.command.waited_ms += spent_ms
+        call.command.reply_bytes = connection.reply_bytes
         if refused_as_late(reply):
             connection.reusable = False
         call.answered(node, reply)

@@ -18,7 +18,7 @@ import queue
 import threading
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from os import getpid
 from queue import Empty, SimpleQueue
@@ -35,10 +35,11 @@ from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
+from quorate.client.policy.window import CLOSED, ByteWindow, Place
 from quorate.client.read_collections import ReadCollections
 from quorate.client.running_transaction import refuse_write_in_transaction
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety
+from quorate.client.wire.protocol import LARGE_BYTES, AttemptFailure, Command, FailureKind, Reply, Safety
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -54,6 +55,7 @@ class Session:
         """The id of the process that created this session."""
         self.router = router
         self.budget = RetryBudget()
+        self.window = ByteWindow()
         self.closed = False
         self._seeds = seeds
         self._password = password
@@ -187,8 +189,34 @@ class Session:
             while not self.closed:
                 node, command = steps.send(ask(node, command))
 
+    @contextlib.contextmanager
+    def place_in_window(self, batch: Sequence[Command], bucket: bytes, total_ms: float) -> Iterator[Place]:
+        """Wait until the window has room for large calls, and hold it. Raises an error if they are not admitted."""
+        admission: SimpleQueue[str] = queue.SimpleQueue()
+        joined_ms, reason = now_ms(), None
+        place = Place(batch, total_ms, joined_ms, admission.put)
+        try:
+            self.window.join(place)
+            while reason is None:
+                try:
+                    reason = admission.get(timeout=total_ms / 1000)
+                except Empty:
+                    self.window.fail_overdue(now_ms())
+            now = now_ms()
+            for command in batch:
+                command.waited_ms += now - joined_ms
+            if reason:
+                raise Operation(self.router, self.budget, batch[0], bucket, total_ms, now).abandonment_error(reason)
+            yield place
+        except QuorateError as error:
+            self.window.note_outcome(batch[0], error, now_ms())
+            raise
+        finally:
+            self.window.leave(place, now_ms())
+
     def close(self) -> None:
         self.closed = True
+        self.window.close()
         self._housekeeping_wake_up.put(None)
         for node in self.router.all_nodes():
             node.close()
@@ -252,8 +280,9 @@ class SyncCalls:
     async def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
         return self.run(command, bucket, timeout_ms)
 
-    def run(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
-        """Run `command` with retries, and return its reply. This is `execute` without the coroutine."""
+    def run(self, command: Command, bucket: bytes, timeout_ms: float | None, place: Place | None = None) -> Reply:
+        """Run `command` with retries, and return its reply. This is `execute` without the coroutine. `place` is set
+        once the window has admitted a large call."""
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
         if session.process != getpid():
@@ -264,6 +293,12 @@ class SyncCalls:
             ISOLATION.check(session.router.ring)
         if command.safety is not Safety.READ:
             refuse_write_in_transaction()
+        window = session.window
+        # This repeats `is_large`, to spare each small call a function call.
+        if place is None and (
+            command.size_bytes > LARGE_BYTES or (window.reply_bytes and command.safety is Safety.READ)
+        ):
+            return self._run_in_window(session, command, bucket, total_ms)
         session.budget.calls += 1
         now = now_ms()
         operation = Operation(session.router, session.budget, command, bucket, total_ms, now)
@@ -273,14 +308,24 @@ class SyncCalls:
                 time.sleep(limit_ms / 1000)
             else:
                 reply = node.exchange(command, limit_ms, session.handshake, operation.remaining_ms(now))
+                if command.reply_bytes > LARGE_BYTES:
+                    window.note_arrival(command.reply_bytes)
                 if command.accepts(reply):
                     operation.succeeded(node)
                     return reply
+                if window.try_restart(command, place, now_ms()):
+                    return self._run_in_window(session, command, bucket, total_ms)
                 operation.failed(node, reply, limit_ms, now_ms())
                 session.wake_housekeeping()
             if session.closed:
-                raise operation.abandonment_error("the client was closed")
+                raise operation.abandonment_error(CLOSED)
             now = now_ms()
+
+    def _run_in_window(self, session: Session, command: Command, bucket: bytes, total_ms: float) -> Reply:
+        with session.place_in_window([command], bucket, total_ms) as place:
+            reply = self.run(command, bucket, total_ms, place)
+            session.window.note_outcome(command, reply, now_ms())
+            return reply
 
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
@@ -291,6 +336,19 @@ class SyncCalls:
             ISOLATION.check(session.router.ring)
         if batch and batch[0].safety is not Safety.READ:
             refuse_write_in_transaction()
+        if not any(map(session.window.is_large, batch)):
+            return await self._run_batch(session, batch, bucket, total_ms)
+        try:
+            with session.place_in_window(batch, bucket, total_ms):
+                outcomes = await self._run_batch(session, batch, bucket, total_ms)
+                session.window.note_outcome(batch[-1], outcomes[-1], now_ms())
+                return outcomes
+        except QuorateError as error:
+            return [error] * len(batch)
+
+    async def _run_batch(
+        self, session: Session, batch: Sequence[Command], bucket: bytes, total_ms: float
+    ) -> list[Reply]:
         session.budget.calls += len(batch)
         now = now_ms()
         left = calls = [
@@ -298,14 +356,14 @@ class SyncCalls:
         ]
         while not session.closed:
             run_round(left, session.handshake)
+            if left:
+                session.window.note_arrival(left[-1].command.reply_bytes)
             if session.router.ring_wanted:
                 session.wake_housekeeping()
             if not (left := [call for call in left if not call.ended]):
                 break
             await self.sleep(max(0.0, min(call.due_ms for call in left) - now_ms()) / 1000)
-        return [
-            call.outcome if call.ended else call.operation.abandonment_error("the client was closed") for call in calls
-        ]
+        return [call.outcome if call.ended else call.operation.abandonment_error(CLOSED) for call in calls]
 
     def _own_session(self) -> Session:
         """Return this process's session. In a forked child, create a new one first."""

@@ -92,6 +92,8 @@ class Connection:
         self.socket = connected
         self.reusable = True
         """False while replies to a batch are outstanding, and after a batch has failed."""
+        self.reply_bytes = 0
+        """How much has arrived of the latest reply."""
         self._failure: AttemptFailure | None = None
         self._reader = hiredis.Reader()
         self._is_readable = _readiness_check(connected)
@@ -159,7 +161,7 @@ class Connection:
 
     def _receive(self, deadline_ms: float) -> Reply:
         """Wait for the next reply. Raises `OSError` or `hiredis.ProtocolError` if the connection fails or times out."""
-        received = 0
+        self.reply_bytes = 0
         while (reply := self._reader.gets()) is False:
             remaining_ms = deadline_ms - now_ms()
             if remaining_ms <= 0:
@@ -168,8 +170,8 @@ class Connection:
             if not data:
                 raise ConnectionResetError("closed by the node")
             self._reader.feed(data)
-            received += len(data)
-            if received > REPLY_BYTES_MAX:
+            self.reply_bytes += len(data)
+            if self.reply_bytes > REPLY_BYTES_MAX:
                 raise hiredis.ProtocolError(f"the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
         return reply
 
@@ -215,6 +217,7 @@ class SocketNode(Node):
             self._reset_socket(connection.socket)
             self._on_interrupt(now)
             raise
+        command.reply_bytes = connection.reply_bytes
         if isinstance(reply, AttemptFailure) or refused_as_late(reply):
             self._reset_socket(connection.socket)
         else:

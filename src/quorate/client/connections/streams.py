@@ -37,16 +37,21 @@ from quorate.base.limits import (
 )
 from quorate.client.connections.reset import reset_on_close
 from quorate.client.policy.routing import Node
-from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, describe_invalid_reply, sent_at
+from quorate.client.policy.window import CLOSED, FULL, ByteWindow, QueueOrder
+from quorate.client.wire.protocol import (
+    LARGE_BYTES,
+    AttemptFailure,
+    FailureKind,
+    Reply,
+    describe_invalid_reply,
+    sent_at,
+)
 
 _SWEEP_INTERVAL_S: Final = 0.01
 _SWEEP_OVERDUE_MS: Final = 1_000
-_OUTWAITED_FACTOR: Final = 1.25
 LONG_ITERATION_MS: Final = 30
 """If the periodic timeout check or a socket write is delayed by more than this, the event loop was busy, and the node
 is not to blame."""
-CLOSED: Final = "the client was closed"
-FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are already waiting"
 
 
 def now_ms() -> float:
@@ -80,10 +85,6 @@ class CallQueue:
     A program may start ten thousand calls at once, and their waiting time then reveals nothing about the cluster. So a
     call's time limit starts when it leaves the queue. A queued call fails only if the queue has not moved for its whole
     time limit, or after `CALL_WAITING_MAX_MS`. The queue has no timers: the sweep calls `fail_overdue`.
-
-    Callers may have timeouts of their own. Say a web server cancels each call after a second, and starts more than the
-    cluster can serve. The oldest call is then always about to be cancelled. So while callers give up, the newest goes
-    first, as on a node (`base.admission.fair_queue`), unless the oldest has outwaited those callers.
     """
 
     def __init__(self) -> None:
@@ -92,9 +93,7 @@ class CallQueue:
         """When the queue last moved: a call was admitted, or the event loop was too busy to admit one."""
         self._earliest_timeout_ms = inf
         """No queued call times out before this time, so `fail_overdue` can skip its search until then."""
-        self._callers_timeout_ms = 0.0
-        """The longest wait after which a caller has given up, which counts until `_peak_ends_ms`."""
-        self._peak_ends_ms = 0.0
+        self.order = QueueOrder()
 
     def join(self, admission: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
         """Add a call at the end of the queue, or at the front if it is a `retry`, which waits at most `patience_ms`."""
@@ -116,17 +115,9 @@ class CallQueue:
                 self.moved_ms = now_ms
                 room -= 1
 
-    def note_departure(self, waited_ms: float, now_ms: float) -> None:
-        """Record that a caller has cancelled its call after `waited_ms` in the queue."""
-        if now_ms >= self._peak_ends_ms or waited_ms > self._callers_timeout_ms:
-            self._callers_timeout_ms = waited_ms
-        self._peak_ends_ms = now_ms + self._callers_timeout_ms
-
     def _is_oldest_next(self, now_ms: float) -> bool:
         oldest = self.calls[0]
-        if now_ms >= self._peak_ends_ms or oldest.is_retry or oldest.admission.done():
-            return True
-        return now_ms - oldest.since_ms > _OUTWAITED_FACTOR * self._callers_timeout_ms
+        return oldest.is_retry or oldest.admission.done() or self.order.is_oldest_next(oldest.since_ms, now_ms)
 
     def fail_overdue(self, now_ms: float) -> None:
         """Fail the calls that have waited too long."""
@@ -168,6 +159,7 @@ class Traffic:
         """The open connections, as an ordered set with the oldest first."""
         self.queue = CallQueue()
         """The calls that wait because too many requests are in flight."""
+        self.window = ByteWindow()
         self.sweep_planned = False
         self._sweep_scheduled_at_ms = 0.0
         self._sweep_was_delayed = False
@@ -211,7 +203,7 @@ class Traffic:
             return await admission
         except BaseException:
             admission.cancel()
-            self.queue.note_departure(now_ms() - joined_ms, now_ms())
+            self.queue.order.note_departure(now_ms() - joined_ms, now_ms())
             self.admit()
             raise
 
@@ -256,9 +248,12 @@ class Traffic:
         """Recount the requests and reschedule the sweep, in case an exception from a signal handler has skipped
         either."""
         self.count()
-        if (self.in_flight or self.queue.calls) and now - self._sweep_scheduled_at_ms > _SWEEP_OVERDUE_MS:
+        if self._is_busy() and now - self._sweep_scheduled_at_ms > _SWEEP_OVERDUE_MS:
             self.sweep_planned = False
             self.watch()
+
+    def _is_busy(self) -> bool:
+        return bool(self.in_flight or self.queue.calls or self.window.waiting)
 
     def _sweep_timeouts(self, planned_ms: float) -> None:
         self.sweep_planned = False
@@ -266,6 +261,7 @@ class Traffic:
         late = now - planned_ms > LONG_ITERATION_MS
         if late:
             self.queue.moved_ms = now
+            self.window.note_busy_loop(now - planned_ms, now)
         # After a long loop iteration, replies may have arrived but still be unread, so no call times out yet.
         self._sweep_was_delayed = late and not self._sweep_was_delayed
         for connection in list(self.connections):
@@ -276,7 +272,8 @@ class Traffic:
         self.admit()
         if not self._sweep_was_delayed:
             self.queue.fail_overdue(now)
-        if self.in_flight or self.queue.calls:
+            self.window.fail_overdue(now)
+        if self._is_busy():
             self.watch()
 
 
@@ -442,6 +439,8 @@ class Connection:
                 pending.popleft()
                 answered += 1
                 node.observe(now - sent)
+            if (size_bytes := (self._partial_reply_bytes + len(data)) // (answered or 1)) > LARGE_BYTES:
+                self._traffic.window.note_arrival(size_bytes)
             if answered:
                 self._partial_reply_bytes = 0
                 self._count_answered(answered)

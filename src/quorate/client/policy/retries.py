@@ -15,8 +15,8 @@ The policy:
   such as wrong arguments, ends it immediately.
 - Reads are retried on any node. A retried write has the same operation id, so it takes effect only once. A write
   without an id is retried only if it was certainly not done, so it waits for its reply until the deadline.
-- If a node answers that not even its own disk has stored a write in time, the disks are slow. For a while, each attempt
-  at a write then gets all the remaining time: several short ones would each wait for new syncs, and none would finish.
+- The disks are slow if the ring's sender says so, or if a node answers that not even its own disk has stored a write in
+  time. For a while, each attempt at a write then gets all the remaining time: a retry may need two further syncs.
 - After an overload reply, nothing is retried before `retry_after_ms`.
 - Each retry costs a token, which is refunded if it succeeds. Each call earns a tenth of a token. This keeps retries
   from multiplying the load on a broken cluster.

@@ -28,6 +28,7 @@ The client never adopts an older ring, or that of another cluster. Routing uses 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from math import inf
 from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
@@ -59,8 +60,8 @@ _LEADER_SILENCE_MS: Final = 50
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """How many times the time limit of a probe doubles while a node keeps failing."""
 _SLOW_DISKS_MS: Final = 10_000
-"""How long the disks count as slow after a `NO_COPY_STORED` error. In that time, a silent node costs a write all its
-time. A node whose peers are silent sends no such error, because it has its own copy."""
+"""How long the disks count as slow after a node has reported that. In that time, a silent node costs a write all its
+time. A node whose peers are silent sends no `NO_COPY_STORED`, because it has its own copy."""
 _DECAY_INTERVAL_MS: Final = 1_000
 """How often the latency estimate of an unused node is halved."""
 _LATENCY_SAMPLE_WEIGHT: Final = 1 / 16
@@ -254,7 +255,7 @@ class Router(Generic[NodeT]):
         """The distance of the farthest region, or 0 if there is only one."""
         self._last_decay_ms = 0.0
         self._slow_disks_until_ms = 0.0
-        """Not 0 while the cluster's disks count as slow."""
+        """Not 0 while the cluster's disks count as slow. It is infinite until `decay_latencies` has read the time."""
 
     def unconnected_copy(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
@@ -463,7 +464,7 @@ class Router(Generic[NodeT]):
         if command.timed:
             floor_ms = max(ATTEMPT_TIMEOUT_MIN_MS, total_ms / 8) * (1 << min(attempts, 8)) + distance_ms
             usual_ms = 2 * (node.latency_ms + 4 * node.deviation_ms) - distance_ms
-            wanted_ms = floor_ms if floor_ms > usual_ms else usual_ms
+            wanted_ms = (floor_ms if floor_ms > usual_ms else usual_ms) + command.transfer_ms
             if wanted_ms < patience_ms:
                 return wanted_ms
         least_ms = distance_ms + ATTEMPT_TIMEOUT_MIN_MS
@@ -475,12 +476,16 @@ class Router(Generic[NodeT]):
     def failed(self, node: Node, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> None:
         """Record a failed attempt: suspect `node` if it is to blame, or else count the wasted time as its latency."""
         if failure.code == ReplyCode.NO_COPY_STORED:
-            self._slow_disks_until_ms = now_ms + _SLOW_DISKS_MS
+            self.note_slow_disks()
         if failure.kind in SUSPECTS_NODE:
             node.avoid(now_ms)
             self.ring_wanted = True
         if failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.LOST, FailureKind.DENIED):
             node.observe(max(attempt_ms, node.latency_ms, node.distance_ms))
+
+    def note_slow_disks(self) -> None:
+        """Give each attempt at a write all the remaining time, for a while."""
+        self._slow_disks_until_ms = inf
 
     def due_probes(self, now_ms: float) -> list[NodeT]:
         """Return the suspected nodes that should be probed now, and schedule their next probes with backoff."""
@@ -498,6 +503,7 @@ class Router(Generic[NodeT]):
     def decay_latencies(self, now_ms: float) -> None:
         """Halve the latency of nodes that were not used recently, so that they are tried again. Call it
         periodically."""
+        self._slow_disks_until_ms = min(self._slow_disks_until_ms, now_ms + _SLOW_DISKS_MS)
         if now_ms - self._last_decay_ms < _DECAY_INTERVAL_MS:
             return
         self._last_decay_ms = now_ms

@@ -27,7 +27,7 @@ from quorate.base.limits import (
     SLOTS,
 )
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
-from quorate.client.wire.protocol import NO_SLOT, Command, Safety, encode, option
+from quorate.client.wire.protocol import LARGE_BYTES, NO_SLOT, Command, LargePut, Safety, encode, option
 from quorate.client.wire.ring_reply import Placement, RingReply
 from quorate.dynamo.ring.buckets import TTL_S_MAX, USE_DEFAULT
 from quorate.dynamo.ring.ring import Ring
@@ -157,6 +157,10 @@ def put_command(
         data, content_type = value, ""
     else:
         data, content_type = encode_value(value, content_type, codec)
+    if len(data) > LARGE_BYTES:
+        empty = put_command(bucket, key, b"", operation, context, w, ttl, content_type or None, None, strict, condition)
+        is_plain_text = codec is None and value.__class__ is str and value.isascii() and len(value) == len(data)
+        return LargePut(empty, name, value if is_plain_text else data)
     if context is not None and not content_type and w is None and ttl is None and not strict and condition is None:
         token = _encode_context(context)
         head = _PUT_WITH_CONTEXT_TEMPLATE % (len(name), name, len(data), data, operation, len(token), token)

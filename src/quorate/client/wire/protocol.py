@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import hiredis
 
-from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS
+from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS, KIB
 from quorate.base.reply_codes import split_code
 
 Reply = Any
@@ -20,6 +20,8 @@ Reply = Any
 
 NO_SLOT: Final = -1
 """The slot of a command that has no key, and can therefore go to any node."""
+LARGE_BYTES: Final = 16 * KIB
+"""A request or reply of more bytes is large (`policy.window`)."""
 
 
 class Safety(Enum):
@@ -111,9 +113,13 @@ class Command:
         "head",
         "may_be_done",
         "repeated",
+        "reply_bytes",
+        "restart_count",
         "safety",
+        "size_bytes",
         "slot",
         "timed",
+        "transfer_ms",
         "verb",
         "waited_ms",
     )
@@ -132,6 +138,13 @@ class Command:
         self.verb = verb
         self.head = head
         """The encoded command, without the time limit that each attempt appends."""
+        self.size_bytes = len(head)
+        self.reply_bytes = 0
+        """How much has arrived of the reply to the latest attempt. Only the synchronous client counts it."""
+        self.restart_count = 0
+        """How often a read has got a new time limit (`policy.window`)."""
+        self.transfer_ms = 0.0
+        """The time that an attempt may need to transfer its bytes, and those of the client's earlier calls."""
         self.expects = expects
         """The exact type of a successful reply, such as `bytes` or `list`."""
         self.safety = safety
@@ -165,10 +178,6 @@ class Command:
         """True if no retry follows an unanswered attempt, which therefore waits until the call's deadline."""
         return self.safety is Safety.ONCE or self.safety is Safety.REPEATABLE
 
-    def to_any_node(self) -> Command:
-        """Return a copy of this command without a slot, so that it can be routed to any node."""
-        return Command(self.verb, self.head, self.expects, self.safety, NO_SLOT, self.timed, self.also, self.dated)
-
     def payload(self, attempt_ms: float, now_ms: float, distance_ms: float = 0.0) -> bytes:
         """Return the bytes to send for one attempt. The node's time limit is based on `attempt_ms` minus `distance_ms`,
         the round-trip time."""
@@ -186,6 +195,27 @@ class Command:
 
     def accepts(self, reply: Reply) -> bool:
         return reply.__class__ is self.expects or reply.__class__ is self.also
+
+
+class LargePut(Command):
+    """A put whose `head` has an empty value. Each attempt inserts the real one, so a queued put holds no copy of it."""
+
+    __slots__ = ("_value", "_value_offset")
+
+    def __init__(self, empty: Command, name: bytes, value: bytes | str) -> None:
+        super().__init__(
+            empty.verb, empty.head, empty.expects, empty.safety, empty.slot, empty.timed, empty.also, empty.dated
+        )
+        self.size_bytes += len(value)
+        self._value = value
+        self._value_offset = len(option(b"KV.PUT", name))
+        """The distance from the end of the first line to the value."""
+
+    def payload(self, attempt_ms: float, now_ms: float, distance_ms: float = 0.0) -> bytes:
+        empty = super().payload(attempt_ms, now_ms, distance_ms)
+        at = empty.index(b"\n") + 1 + self._value_offset
+        data = self._value.encode() if isinstance(self._value, str) else self._value
+        return b"".join([empty[:at], b"$%d\r\n" % len(data), data, empty[at + len(b"$0\r\n") :]])
 
 
 def encode(*arguments: bytes) -> bytes:

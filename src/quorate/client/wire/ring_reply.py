@@ -29,11 +29,16 @@ class RingReply(StagedRing, frozen=True):
     """The replica groups of the `conflicts=none` buckets, each with its leader first."""
     database_pins: dict[str, Partition] = {}
     """The partitions of the Redis databases that are stored apart from database 0."""
+    has_slow_disk: bool = False
 
 
 def groups_of_reply(reply: bytes) -> dict[frozenset[int], tuple[int, ...]]:
     """Map each replica group in a valid reply to its members, leader first."""
     return {frozenset(group): group for group in msgspec.json.decode(reply, type=RingReply).groups}
+
+
+def reports_slow_disk(reply: bytes) -> bool:
+    return msgspec.json.decode(reply, type=RingReply).has_slow_disk
 
 
 def databases_of_reply(reply: bytes, n: int) -> dict[bytes, Placement]:
