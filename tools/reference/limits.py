@@ -10,6 +10,8 @@ from quorate.adapters.storage.rocksdb_options import PINNED_BUFFERS_MAX, WRITE_B
 from quorate.api import logins
 from quorate.base import limits
 from quorate.cli.nodes import local_cluster
+from quorate.client.policy.window import WINDOW_BYTES
+from quorate.client.wire.protocol import LARGE_BYTES
 from quorate.dynamo.ring import buckets
 from quorate.interface import snapshots
 from quorate.metadata import bucket_epochs, users
@@ -99,7 +101,7 @@ _REQUESTS: Final = (
      "The least recently used is dropped."),
     ("HTTP request head", _size(limits.HTTP_HEAD_BYTES_MAX),
      f"Request line {_size(limits.HTTP_LINE_BYTES_MAX)}; {limits.HTTP_FIELDS_MAX} fields of "
-     f"{_size(limits.HTTP_FIELD_BYTES_MAX)}. Status 431."),
+     f"{_size(limits.HTTP_FIELD_BYTES_MAX)}. Status 414 or 431."),
     ("HTTP JSON document", _size(limits.HTTP_DOCUMENT_BYTES_MAX), "Status 413."),
 )  # fmt: skip
 _CONNECTIONS: Final = (
@@ -119,6 +121,8 @@ _CONNECTIONS: Final = (
     ("Synchronous Python client", f"{limits.SOCKETS_PER_NODE_MAX} connections per node", "One call on each."),
     ("Asynchronous Python client", f"{limits.CALLS_IN_FLIGHT_MAX} calls in flight",
      f"{limits.CALLS_WAITING_MAX:,} more can wait. Further calls are refused."),
+    ("Large calls of a Python client", f"{_size(WINDOW_BYTES)} in flight",
+     f"Further requests and replies over {_size(LARGE_BYTES)} wait."),
     ("Subscriptions", f"{limits.SUBSCRIPTIONS_MAX:,} per client", ""),
     ("Unread messages of a subscriber", _size(limits.SUBSCRIBER_BYTES_MAX), "The node disconnects it."),
     ("Wrong passwords from one address",
