@@ -70,10 +70,14 @@ async def _is_condition_met(inside: Session, condition: Condition) -> bool:
     found = await inside.get(condition.key)
     if condition.kind != IF_UNCHANGED:
         return found.found == (condition.kind == IF_PRESENT)
-    given, own = condition.context.key_hash, _result_as_read(inside, condition.key).context.key_hash
+    read = _result_as_read(inside, condition.key)
+    given, own = condition.context.key_hash, read.context.key_hash
     if given and not is_same_key(given, own):
         raise CallerError(FOREIGN_CONTEXT_ERROR)
-    return given in (0, own) and found.context.clock == condition.context.clock
+    clock = condition.context.clock
+    # A workspace keeps no tombstones, so only the read has the version of a deleted or expired key.
+    is_still_deleted = not read.found and not found.found and read.context.clock == clock
+    return given in (0, own) and (found.context.clock == clock or is_still_deleted)
 
 
 def _result_as_read(inside: Session, key: Key) -> GetResult:
