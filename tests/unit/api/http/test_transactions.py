@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from quorate.api.http.completions import KEPT_MS
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from tests.support.protocols.http_session import KEY, Session, run
 from tests.support.protocols.user_examples import basic_auth_header, user
@@ -68,6 +69,23 @@ def test_an_invalid_transaction_request_writes_nothing(field: str, entry: dict[s
         document[field].append(entry)
         assert (await http.post(TRANSACTION_PATH, document)).status == 400
         assert (await http.get(NEW_KEY_PATH)).status == 404
+
+    run(story)
+
+
+@pytest.mark.parametrize(("write", "status"), [({"value": "again"}, 204), ({"delete": True}, 504)])
+def test_a_retry_without_a_record_runs_only_if_its_write_would_have_changed_the_context(
+    write: dict[str, Any], status: int
+) -> None:
+    async def story(http: Session) -> None:
+        http.store.without_conflicts(b"carts", b"dynamodb")
+        context = (await http.get(NEW_KEY_PATH)).headers["Quorate-Context"]
+        document = {
+            "conditions": [{"key": "new", "context": context}],
+            "writes": [{"key": "new", **write}, {"key": "other", "value": "old"}],
+        }
+        headers = {"Content-Type": "application/json", "Quorate-Operation": "x", "Quorate-Retry-Age": str(KEPT_MS)}
+        assert (await http.ask("POST", TRANSACTION_PATH, json.dumps(document).encode(), headers)).status == status
 
     run(story)
 

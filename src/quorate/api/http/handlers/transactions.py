@@ -81,12 +81,13 @@ async def transact(call: Call) -> web.StreamResponse:
 
 
 async def _fails_if_repeated(conditions: list[Condition], writes: list[PutRequest]) -> bool:
-    """True if the transaction writes nothing, or its own writes make one of its conditions fail."""
+    """True if the transaction writes nothing, or its own writes make one of its conditions fail.
+
+    A delete does not invalidate a context, which may be that of an absent key.
+    """
     deletes_by_key = {(write.bucket, write.key): write.delete for write in writes}
     return not writes or any(
-        one.kind == IF_UNCHANGED or deletes_by_key[one.key] == (one.kind == IF_PRESENT)
-        for one in conditions
-        if one.key in deletes_by_key
+        deletes_by_key[one.key] == (one.kind == IF_PRESENT) for one in conditions if one.key in deletes_by_key
     )
 
 
