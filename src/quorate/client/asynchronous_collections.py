@@ -384,12 +384,16 @@ def _parse_number(reply: bytes) -> Number:
 
 _NOT_JSON: Final = object()
 _SUM_PATTERN: Final = re.compile(r"-?\d{1,15}\.\d*[1-9]")
-_JSON_FIRST_CHARACTERS: Final = frozenset('"-0123456789[{ntf \t\n\r')
+_JSON_FIRST_CHARACTERS: Final = frozenset('"-0123456789[{ \t\n\r')
+_JSON_CONSTANTS: Final = {"null": None, "true": True, "false": False}
 
 
 def _refuse_json_constant(constant: str) -> Any:
     """Raise an error for NaN and Infinity, which Python's parser accepts although they are not JSON."""
     raise ValueError(constant)
+
+
+_decode_json: Final = json.JSONDecoder(parse_constant=_refuse_json_constant).decode
 
 
 class _Sum(float):
@@ -401,12 +405,12 @@ class _Sum(float):
 def _try_parse_json(text: str) -> Any:
     """Parse a field. A number or constant counts only if writing it back would give the same text."""
     if not text or text[0] not in _JSON_FIRST_CHARACTERS:
-        return _NOT_JSON
+        return _JSON_CONSTANTS.get(text, _NOT_JSON)
     try:
-        found = json.loads(text, parse_constant=_refuse_json_constant)
+        found = _decode_json(text)
     except (ValueError, RecursionError):
         return _NOT_JSON
-    if isinstance(found, str | list | dict) or json.dumps(found) == text:
+    if isinstance(found, (str, list, dict)) or repr(found) == text:
         return found
     if not _SUM_PATTERN.fullmatch(text):
         return _NOT_JSON
