@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.errors import StorageError
+from quorate.base.keyspace import bucket_name, bucket_of_storage_key
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
@@ -117,6 +118,9 @@ class NodeStorage(Storage):
         if not bucket.uses_consensus:
             return self.recent.note_bare_string(key, body) or super()._admit_new(key, body, bucket)
         return self.on_merged is None and self.registers.admit_new(key, body)
+
+    def is_indexed(self, key: bytes) -> bool:
+        return bucket_name(bucket_of_storage_key(key)) in self._node_view.metadata.indexes
 
     def withholds_records(self) -> bool:
         return self.withheld.may_withhold_any()

@@ -2,7 +2,7 @@
 
 A record is stored unchanged if its key is absent here, and `Storage.queue_new` accepts it.
 All other records go through `Storage.merge`, a few in each step.
-If any bucket has a secondary index, every record takes that slower path.
+So do the records of a bucket with a secondary index, because indexing a whole block would take too long.
 
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
 """
@@ -105,12 +105,13 @@ class BlockMerge:
         except StorageError:  # Merge the records one by one, so that an unreadable key does not block the others.
             self.not_new = list(range(len(keys)))
             return self.not_new
-        may_skip_merge = storage.commits.derive is None and len(set(keys)) == len(keys)
+        are_distinct = len(set(keys)) == len(keys)
         queue_new = storage.queue_new
         others: list[int] = []
         for places in _runs_of_one_bucket(keys):
             bucket = self._view.bucket_of(keys[places[0]])
             is_dropped = self._view.discards(keys[places[0]])
+            may_skip_merge = are_distinct and not storage.is_indexed(keys[places[0]])
             self._needs_fsync = self._needs_fsync or bucket.synced
             for place in places:
                 key, body = self._block[place]

@@ -102,6 +102,10 @@ class Storage:
         """True if the record under `key` belongs to a dropped bucket, and is no longer repaired."""
         return self._view.discards(key)
 
+    def is_indexed(self, key: bytes) -> bool:
+        """True if a write of `key` also updates an index or a change feed. Only a subclass has those."""
+        return False
+
     def withholds_records(self) -> bool:
         """True if anti-entropy must pause. Only a subclass ever pauses it (`replica.registers.withheld`)."""
         return False

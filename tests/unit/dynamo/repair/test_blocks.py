@@ -10,6 +10,7 @@ import pytest
 
 from quorate.base.errors import DamagedBlock, PeerError, StorageError
 from quorate.base.failure import Failure
+from quorate.base.keyspace import storage_key
 from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX, EXCHANGE_KEYS_MAX, EXCHANGE_RECORDS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
@@ -36,6 +37,7 @@ from tests.support.clusters.exchange_cluster import (
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_of
 from tests.support.clusters.tree_model import digests_in, mismatched_trees
+from tests.support.protocols.cluster_client import call
 from tests.support.scenarios.bucket_commands import restore
 
 KEYS = [b"k%d" % number for number in range(700)]
@@ -249,3 +251,17 @@ def test_a_restore_fails_if_too_few_replicas_store_their_blocks() -> None:
         cluster.engines[number].failure = StorageError("Input/output error")
     answer = restore(cluster, [(b"b", key, RECORD_BODY) for key in KEYS[:10]])
     assert isinstance(answer, Failure) and answer.kind == "unavailable"
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize(("indexed", "merged"), [("b", 3), ("other", 0)])
+def test_only_the_records_of_an_indexed_bucket_are_merged_one_by_one(indexed, merged, monkeypatch) -> None:
+    cluster, merges = SmallCluster(), []
+    call(cluster, "KV.INDEX", "CREATE", indexed, "f", "f")
+    cluster.world.run(100)
+    cluster.sent.clear()
+    storage = cluster.nodes[1].storage
+    monkeypatch.setattr(storage, "merge", lambda *given, merge=storage.merge: merges.append(given) or merge(*given))
+    send_block(cluster, [(storage_key(0, b"b", key), RECORD_BODY) for key in KEYS[:3]])
+    assert wait_for_block_reply(cluster).status == Status.OK
+    assert (len(merges), cluster.bodies(KEYS[2])[0]) == (merged, RECORD_BODY)
