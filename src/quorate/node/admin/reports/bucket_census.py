@@ -11,14 +11,16 @@ was asked adds the figures. They come from counters (`replica.sizes`), except in
 from __future__ import annotations
 
 import heapq
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain, repeat
+from operator import attrgetter
 from typing import Final
 
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import ALL_BUCKETS, bucket_name, prefix_end
+from quorate.base.keyspace import ALL_BUCKETS, bucket_name, prefix_end, storage_key
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
@@ -51,6 +53,8 @@ CHUNK_RECORDS: Final = 256
 """The number of records that are read in one iteration of the event loop."""
 SEEK_RECORDS: Final = 32
 """When deciding whether to yield to the event loop, one seek counts as much work as reading this many records."""
+TALLIES_PER_RECORD: Final = 16
+"""Likewise, visiting this many counters is as much work as reading one record."""
 PAGE_MS: Final = 500
 """How long a member may spend counting before it returns a page."""
 CENSUS_TIMEOUT_MS: Final = 15_000
@@ -63,6 +67,12 @@ KEPT_COUNT_VALID_MS: Final = 5_000
 EPOCH_PAGES_MAX: Final = 3
 EPOCH_TIMEOUT_MS: Final = 3_000
 """A flush waits for its count, so that has few pages and a short timeout."""
+_COUNTED: Final = -1
+"""In the heap of next buckets, this stands for all partitions in which the bucket has a counter of its own."""
+_keys: Final = attrgetter("keys")
+_live_bytes: Final = attrgetter("live_bytes")
+_dead_bytes: Final = attrgetter("dead_bytes")
+_expiring: Final = attrgetter("expiring")
 
 
 class _BucketTally:
@@ -99,6 +109,13 @@ class _BucketTally:
         self.expiring += counted.expiring
         self.ttl_ms += counted.total_ttl_ms(now_ms)
         return True
+
+    def add_without_ttls(self, counted: list[Tally]) -> None:
+        """Add the counters of several partitions, in which no key has a TTL."""
+        self.partitions += len(counted)
+        self.keys += sum(map(_keys, counted))
+        self.live_bytes += sum(map(_live_bytes, counted))
+        self.dead_bytes += sum(map(_dead_bytes, counted))
 
     def may_skip_partition(self) -> bool:
         """True if enough records have been counted to skip the bucket's next partition. Also records the skip, so that
@@ -140,6 +157,16 @@ def _bucket_sort_key(stored: bytes) -> bytes:
     """The bucket's sort position within a partition: the bytes that follow the partition number in all its storage
     keys."""
     return bytes([len(stored)]) + stored
+
+
+def _kind_of(bucket: BucketView) -> tuple[object, bool]:
+    """Buckets of one kind have each partition counted by the same member."""
+    return bucket.scheme, bucket.uses_consensus
+
+
+def _among(counters: list[Tally], partitions: list[int]) -> list[Tally]:
+    wanted = set(partitions)
+    return [one for one in counters if int.from_bytes(one.prefix[:2], "big") in wanted]
 
 
 class BucketCensus(Component):
@@ -301,9 +328,9 @@ class BucketCensus(Component):
             end = prefix_end(start)
         self._storage.commits.flush()
         heads: list[tuple[bytes, int]] = []
-        views = self._kinds_of_buckets(ask.bucket)
-        for partition in sorted({one for view in views for one in self._counted_partitions(view, ask)}):
-            await self._seek_next_bucket(heads, partition, start, end)
+        shares = {_kind_of(view): self._counted_partitions(view, ask) for view in self._kinds_of_buckets(ask.bucket)}
+        partitions = sorted(set[int]().union(*shares.values()))
+        counters = await self._find_first_buckets(heads, partitions, start, end, is_single=bool(ask.bucket))
         sizes: list[tuple[bytes, int, int]] = []
         ttls: list[tuple[int, int]] = []
         dead_bytes: list[int] = []
@@ -314,12 +341,18 @@ class BucketCensus(Component):
             bucket = self._view.bucket(stored) if counted_name(bucket_name(stored)) == stored else None
             while heads and heads[0][0] == position:
                 partition = heapq.heappop(heads)[1]
-                if (
+                if partition == _COUNTED:
+                    if bucket is not None:
+                        share = shares.get(_kind_of(bucket)) or self._counted_partitions(bucket, ask)
+                        is_all = len(share) == len(partitions) and _kind_of(bucket) in shares
+                        await self._add_counters(counters[stored] if is_all else _among(counters[stored], share), tally)
+                elif (
                     bucket is not None
                     and self._is_counted_here(bucket, partition, ask)
                     and not self._add_without_reading(partition, position, tally)
                 ):
-                    await self._count_range(heads, partition, position, end, tally)
+                    following = await self._count_range(partition.to_bytes(2, "big") + position, end, tally)
+                    await self._push_following_bucket(heads, partition, following, end)
                 else:
                     await self._seek_next_bucket(heads, partition, prefix_end(position), end)
             if tally.keys or tally.dead_bytes:
@@ -333,6 +366,42 @@ class BucketCensus(Component):
                 return CensusReply(ask.id, Status.OK, sizes, stored, ttls, dead_bytes)
         return CensusReply(ask.id, Status.OK, sizes, b"", ttls, dead_bytes)
 
+    async def _find_first_buckets(
+        self, heads: list[tuple[bytes, int]], partitions: list[int], start: bytes, end: bytes, is_single: bool
+    ) -> dict[bytes, list[Tally]]:
+        """Fill the heap `heads`. Returns the counters, by stored bucket, of the partitions that have one for each of
+        their buckets. With `is_single`, only the bucket at `start` is wanted."""
+        counters: defaultdict[bytes, list[Tally]] = defaultdict(list)
+        all_sizes, visited = self._storage.sizes.partitions, 0
+        for partition in partitions:
+            sizes = all_sizes[partition]
+            if sizes.recount_from is not None or sizes.shared:
+                await self._seek_next_bucket(heads, partition, start, end)
+            elif is_single:
+                if (only := sizes.tallies.get(storage_key(partition, start[1:], b""))) is not None:
+                    counters[only.bucket].append(only)
+            else:
+                for one in sizes.tallies.values():
+                    counters[one.bucket].append(one)
+                visited += len(sizes.tallies)
+                if visited >= CHUNK_RECORDS * TALLIES_PER_RECORD:
+                    visited = 0
+                    await pause(self._ports, 0)
+        heads += [(position, _COUNTED) for position in map(_bucket_sort_key, counters) if start <= position < end]
+        heapq.heapify(heads)
+        return counters
+
+    async def _add_counters(self, counters: list[Tally], tally: _BucketTally) -> None:
+        """Add one bucket's counters. A small bucket with TTLs is read instead."""
+        if any(map(_expiring, counters)):
+            now_ms = self._ports.clock.wall_ms()
+            for one in counters:
+                if not tally.add_counted(one, now_ms):
+                    await self._count_range(one.prefix, prefix_end(one.prefix[2:]), tally)
+        else:
+            tally.add_without_ttls(counters)
+        await self._yield_after_work(1 + len(counters) // TALLIES_PER_RECORD, ScanSlice(self._ports.engine))
+
     def _add_without_reading(self, partition: int, position: bytes, tally: _BucketTally) -> bool:
         """Add a partition by its counters or by extrapolation. Returns False if it must be read."""
         sizes = self._storage.sizes.partitions[partition]
@@ -345,7 +414,7 @@ class BucketCensus(Component):
         """The bucket `name`, or one bucket for each way in which the members share the counting."""
         view = self._view
         buckets = [view.bucket(name)] if name else [view.bucket(DEFAULTS), *view.named().values()]
-        return list({(one.scheme, one.uses_consensus): one for one in buckets}.values())
+        return list({_kind_of(one): one for one in buckets}.values())
 
     def _counted_partitions(self, bucket: BucketView, ask: CensusAsk) -> list[int]:
         """Decide once for all partitions that have the same replicas."""
@@ -368,16 +437,10 @@ class BucketCensus(Component):
         """Find the partition's first bucket at or after `start`, and push it onto the heap `heads`."""
         begin = partition.to_bytes(2, "big")
         time = ScanSlice(self._ports.engine)
-        sizes = self._storage.sizes.partitions[partition]
-        if sizes.recount_from is None and not sizes.shared and len(sizes.tallies) <= SEEK_RECORDS:
-            prefix = min([one for one in sizes.tallies if start <= one[2:] < end], default=b"")
-            work = 1 + len(sizes.tallies) // 4
-        else:
-            prefix = first_bucket(self._ports.engine, begin + start, begin + end) if start < end else b""
-            work = SEEK_RECORDS
+        prefix = first_bucket(self._ports.engine, begin + start, begin + end) if start < end else b""
         if prefix:
             heapq.heappush(heads, (prefix[2:], partition))
-        await self._yield_after_work(work, time)
+        await self._yield_after_work(SEEK_RECORDS, time)
 
     async def _yield_after_work(self, records: int, time: ScanSlice) -> None:
         self._records_since_yield += records
@@ -385,19 +448,22 @@ class BucketCensus(Component):
             self._records_since_yield = 0
             await pause(self._ports, min(time.rest_ms(), SCAN_WAIT_MS_MAX))
 
-    async def _count_range(
-        self, heads: list[tuple[bytes, int]], partition: int, position: bytes, end: bytes, tally: _BucketTally
-    ) -> None:
-        """Count one bucket's records in one partition. Then push the partition's next bucket onto the heap `heads`."""
+    async def _count_range(self, prefix: bytes, end: bytes, tally: _BucketTally) -> bytes:
+        """Count one bucket's records in one partition. Returns the partition's next key before `end`, if any."""
         tally.partitions += 1
-        begin = partition.to_bytes(2, "big")
-        start = prefix = begin + position
+        begin, start = prefix[:2], prefix
         while start.startswith(prefix):
             records, size_bytes = tally.records, tally.size_bytes
             time = ScanSlice(self._ports.engine)
             start = self._count_chunk(prefix, start, begin + end, tally, time)
             in_bytes = (tally.size_bytes - size_bytes) * CHUNK_RECORDS // SCAN_CHUNK_BYTES
             await self._yield_after_work(SEEK_RECORDS + max(tally.records - records, in_bytes), time)
+        return start
+
+    async def _push_following_bucket(
+        self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes
+    ) -> None:
+        """Push the bucket of the storage key `start`, if there is one, onto the heap `heads`."""
         if following := bucket_prefix(start):
             heapq.heappush(heads, (following[2:], partition))
         elif start:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from quorate.dynamo.requests import PutResult
@@ -35,3 +37,17 @@ def test_counting_many_small_buckets_reads_a_bounded_number_of_records_per_loop_
     counts = calls_per_turn(cluster, monkeypatch, bucket_census.__name__, "_measure_record")
     assert list_bucket_sizes(cluster, limit=10) == [(b"p%d" % number, 30) for number in range(10)]
     assert max(counts) < 64
+
+
+def test_buckets_of_each_kind_are_added_up_from_their_counters_page_by_page(monkeypatch: pytest.MonkeyPatch):
+    cluster, sizes = MembershipCluster(4), [(b"a", 5), (b"linear", 20), (b"long name", 1), (b"z", 20)]
+    cluster.call(partial(cluster.nodes[1].admin.set_bucket, b"linear", {"conflicts": "none"}))
+    cluster.until_steady()
+    for name, count in sizes:
+        for number in range(count):
+            assert isinstance(cluster.put(1, b"k%d" % number, b"v", bucket=name), PutResult)
+    cluster.apply_tails()
+    monkeypatch.setattr(bucket_census, "first_bucket", None)
+    monkeypatch.setattr(bucket_census, "_measure_record", None)
+    assert list_bucket_sizes(cluster) == list_bucket_sizes(cluster, limit=1) == sizes
+    assert list_bucket_sizes(cluster, bucket=b"linear") == [(b"linear", 20)]
