@@ -31,12 +31,19 @@ LISTED_MS_MAX: Final = 250
 """After this long, the counters' figure is used anyway. Other databases' keys, or dead ones, may be in the way."""
 _JOINED_PAGES_MAX: Final = 20
 """The most extra pages that one `scan` reads in order to find enough matches."""
+_SAMPLED_KEYS: Final = 32
 _NAME_OVERHEAD_BYTES: Final = 8
 """The bytes that each name adds to a reply, beyond its own length."""
 
 
 async def _list_page(
-    session: Session, pattern: KeyPattern, cursor: str, limit: int, to_write: bool = False, only: Sequence[bytes] = ()
+    session: Session,
+    pattern: KeyPattern,
+    cursor: str,
+    limit: int,
+    to_write: bool = False,
+    only: Sequence[bytes] = (),
+    segment: tuple[int, int] = (0, 1),
 ) -> tuple[list[bytes], str]:
     """Return a page of names, and the cursor of the next page.
 
@@ -54,7 +61,7 @@ async def _list_page(
         # Use the cursor only in the bucket that it belongs to. That bucket may be skipped now, if the user has lost the
         # right to read it.
         request = pattern.request(bucket, limit - len(found), inside if bucket.hex() == at else "", rights)
-        page = await session.keys(request)
+        page = await session.keys(replace(request, segment=segment))
         session.renew_rights()
         found += pattern.names(bucket, page, session.account)
         if page.cursor:
@@ -157,29 +164,41 @@ async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
 
 async def count(session: Session, node: Store, database: int) -> int:
     """Count the keys of a database. They are all listed only if they are few, or the nodes' counters cannot tell."""
-    clock = session.database.clock
     among = [databases.BUCKETS[database]] if database else session.account.rights(False)
     pages = NamePages(session, KeyPattern(b"*", database, node.gate.table_buckets()))
     listed = 0
-    while True:
+    if await steps.Wait[float](node.admin.estimate_keys) < LISTED_KEYS_MAX:
+        listed = await _count_for_a_while(session, pages)  # The counters would have to wait for other keys' syncs.
+    while not pages.has_ended:
         sizes = await steps.Wait[ClusterSizes | None](partial(node.admin.cluster_sizes, among=among))
         counted = 0 if sizes is None else sizes.without(node.gate.table_buckets()).database(database).keys
         is_counted = sizes is not None and not sizes.is_estimate
         if is_counted and counted > LISTED_KEYS_MAX:
             return counted
-        ends_ms = clock.monotonic_ms() + LISTED_MS_MAX
-        async for page in pages:
-            listed += len(page)
-            if clock.monotonic_ms() >= ends_ms:
-                break
-        if pages.has_ended:
-            return listed
-        if is_counted or counted > LISTED_KEYS_MAX:
+        listed += await _count_for_a_while(session, pages)
+        if not pages.has_ended and (is_counted or counted > LISTED_KEYS_MAX):
             return max(counted, listed)
+    return listed
 
 
-async def first_names(session: Session, pattern: KeyPattern) -> list[bytes]:
-    """Return the first page that is not empty, if there is one."""
+async def _count_for_a_while(session: Session, pages: NamePages) -> int:
+    """Count the names in further pages, for `LISTED_MS_MAX` or until there are more than `LISTED_KEYS_MAX`."""
+    clock, listed = session.database.clock, 0
+    ends_ms = clock.monotonic_ms() + LISTED_MS_MAX
+    async for page in pages:
+        listed += len(page)
+        if clock.monotonic_ms() >= ends_ms or listed > LISTED_KEYS_MAX:
+            break
+    return listed
+
+
+async def sample_names(session: Session, node: Store, pattern: KeyPattern) -> list[bytes]:
+    """Return some names from a random partition. If that has none, return the first page that is not empty."""
+    partitions = node.ring().partitions
+    segment = int(session.database.random() * partitions), partitions
+    found, _ = await _list_page(session, pattern, "", _SAMPLED_KEYS, segment=segment)
+    if found:
+        return found
     async for page in NamePages(session, pattern):
         if page:
             return page

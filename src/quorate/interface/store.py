@@ -306,6 +306,9 @@ class ClusterAdmin(Protocol):
         partition are recounting, the sizes are estimates.
         """
 
+    def estimate_keys(self, reply: Callable[[float], None]) -> None:
+        """Reply with a rough number of all keys in the cluster, without asking any other member."""
+
     @property
     def undo(self) -> UndoAdmin: ...
 

@@ -283,6 +283,27 @@ def test_the_counters_of_a_large_database_report_no_unsynced_write(monkeypatch, 
     assert bool(deleted) == (len(hung) == 1)
 
 
+def test_the_counters_wait_for_the_sync_of_a_write_and_ask_for_no_other(monkeypatch):
+    monkeypatch.setattr(listing, "LISTED_KEYS_MAX", 0)
+    cluster = indexed_cluster()
+    hang_disks(cluster)
+    replies_to(cluster, ["DEL b:k"], 20)
+    syncs = [len(engine.held_syncs) for engine in cluster.engines.values()]
+    clients = replies_to(cluster, ["DBSIZE"], 20)
+    assert [len(engine.held_syncs) for engine in cluster.engines.values()] == syncs
+    assert not definite_replies(clients)
+    end_syncs(cluster)
+    cluster.world.run(20)
+    assert definite_replies(clients) == {"DBSIZE": 1}
+
+
+def test_a_small_database_is_counted_without_the_syncs_of_other_databases():
+    cluster = indexed_cluster()
+    hang_disks(cluster)
+    replies_to(cluster, ["SET redis-db-1:k v"], 20)
+    assert definite_replies(replies_to(cluster, ["DBSIZE"], 50)) == {"DBSIZE": 2}
+
+
 def test_an_index_that_was_built_from_an_unsynced_record_waits_for_it(monkeypatch):
     cluster = new_cluster()
     call(cluster, "HSET", "b:k", "f", "old")

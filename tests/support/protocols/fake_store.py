@@ -655,6 +655,9 @@ class FakeStore:
     def cluster_sizes(self, reply: Callable[[Any], None], among: Sequence[bytes] = ()) -> None:
         reply(None)
 
+    def estimate_keys(self, reply: Callable[[float], None]) -> None:
+        reply(0)
+
     @property
     def undo(self) -> Any:
         return self

@@ -156,6 +156,9 @@ class AdminCommands:
     ) -> None:
         run(self._node.sizes.collect_or_estimate(tuple(among)), reply)
 
+    def estimate_keys(self, reply: Callable[[float], None]) -> None:
+        run(self._node.sizes.estimate_keys(), reply)
+
     def flush_buckets(
         self,
         buckets: Sequence[bytes],

@@ -35,6 +35,8 @@ from quorate.metadata.bucket_epochs import Author
 
 _OWN_SLOTS_SUFFIX: Final = b"@slots"
 """A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
+_SCAN_COUNT_DEFAULT: Final = 250
+"""Each page takes a quorum read, and its cursor goes to other nodes. With Redis's ten keys, that would dominate."""
 
 
 def _selected_database(call: Call) -> int:
@@ -69,7 +71,8 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     cursors = call.server.scan_cursors
     subject = b"*%d %d" % (_selected_database(call), xxh3_64_intdigest(owned))
     cursor = await cursors.position_of(call, subject, begin)
-    names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name, call.scanned_min)
+    count = options.get(b"COUNT", _SCAN_COUNT_DEFAULT)
+    names, cursor = await listing.scan(call, pattern, cursor, count, type_name, call.scanned_min)
     names = [name for name in _names_for_client(call, names) if not owned or owned[slot_of_name(name)]]
     number = cursors.store_cursor(call, subject, cursor, begin)
     return replies.array([replies.bulk(b"%d" % number), replies.bulks(names)])
@@ -90,7 +93,7 @@ async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
-    read = partial(listing.first_names, call, _key_pattern(call))
+    read = partial(listing.sample_names, call, call.server.store, _key_pattern(call))
     names = await call.server.shared_reads.run(call, ("randomkey", _selected_database(call)), read)
     if not names:
         return replies.null(call.resp3)

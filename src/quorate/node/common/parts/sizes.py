@@ -7,20 +7,22 @@ someone uses the result, so an idle cluster sends nothing.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
+from math import inf
 from typing import Final
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
+from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, Size
 from quorate.metadata.placement.pin_sizes import spreading_advice
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
-from quorate.net.waits import pause, run, within
+from quorate.net.waits import Wait, pause, run, within
 from quorate.node.common.parts.messages import SizesAsk, SizesReply
 from quorate.node.common.parts.peers import NodePeers
 from quorate.replica.sizes.counters import OTHERS
@@ -141,6 +143,12 @@ class Sizes:
     async def own_sums(self, age_ms_max: int) -> Sums:
         return await self._sum([] if self._sums is None else self._sums.members, age_ms_max)
 
+    async def estimate_keys(self) -> float:
+        """Extrapolate the cluster's keys from this node's, without a message. Infinite during a recount."""
+        sums = await self.own_sums(REFRESH_MS)
+        share = min(1.0, self._view.bucket(DEFAULTS).n / len(self._view.names))
+        return sums.local.keys / share if sums.is_complete else inf
+
     async def _drop_expired_slots(self) -> float:
         await self.own_sums(REFRESH_MS)
         return EXPIRY_INTERVAL_MS
@@ -166,7 +174,7 @@ class Sizes:
             sums = await self._sum(list(ask.members), ask.age_ms_max)
         else:
             sums = await self._sum_afresh(list(ask.members), ask.among)
-        is_synced = bool(ask.age_ms_max) or await self._sync_counted_writes()
+        is_synced = bool(ask.age_ms_max) or await self._wait_for_counted_writes()
         scale = 1.0 if sums.is_complete else sums.extrapolation() if ask.may_estimate else None
         if (
             scale is None
@@ -181,12 +189,21 @@ class Sizes:
         is_writable = self._peers.usable(self._ports.number)
         return SizesReply(ask.id, Status.OK if is_writable else Status.FENCED, rows, held)
 
-    async def _sync_counted_writes(self) -> bool:
-        """The counters include writes that a power cut could undo. False if the disk takes too long to sync them."""
+    async def _wait_for_counted_writes(self) -> bool:
+        """The counters include writes that a power cut could undo, so wait for the sync that the last of them has
+        asked for. False if that takes too long."""
         commits = self._storage.commits
-        if commits.failed or not commits.unsynced_waiters():
+        commits.flush()
+        unsynced = commits.unsynced
+        if commits.failed or not unsynced.sync_by_batch:
             return True
-        return not self._peers.has_withdrawn and await within(self._ports, commits.committed(True), SYNC_WAIT_MS)
+        latest = unsynced.sync_by_batch[max(unsynced.sync_by_batch)]
+
+        def wait(resume: Callable[[bool], None]) -> None:
+            if not unsynced.wait(latest, resume):
+                resume(False)
+
+        return not self._peers.has_withdrawn and await within(self._ports, Wait(wait), SYNC_WAIT_MS)
 
 
 def _outliers(replies: dict[int, SizesReply]) -> list[int]:

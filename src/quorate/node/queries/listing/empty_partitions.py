@@ -13,12 +13,13 @@ from __future__ import annotations
 import struct
 from array import array
 from functools import lru_cache, partial, reduce
-from itertools import compress, count
+from itertools import compress, count, islice
 from operator import or_, xor
 from typing import Final
 
+from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key
-from quorate.base.limits import MIB
+from quorate.base.limits import MIB, SCAN_PARTITIONS_MAX
 from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.store import KeysRequest
@@ -26,12 +27,16 @@ from quorate.net.messages import Status
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.listing.merging import listed_views
-from quorate.node.queries.listing.messages import RootsAsk, RootsReply
+from quorate.node.queries.listing.messages import OccupiedRoots, RootsAsk, RootsReply
 from quorate.node.queries.listing.scanner import Scanner
 
 CACHED_ROOTS_BYTES_MAX: Final = 2 * MIB
 """The memory limit for the Merkle roots of partitions that listings have found empty."""
 _ROOT_MAX: Final = 2**63
+_SAMPLED_PARTITIONS: Final = 4
+_ROOT_STRUCT: Final = struct.Struct(">Q")
+_OCCUPIED_SHARE_MAX: Final = 1 / 8
+"""If more partitions are occupied, all roots together are cheaper to encode than these alone."""
 
 
 class RootSurvey:
@@ -72,9 +77,9 @@ class EmptyPartitions(Component):
         serve_questions(self._peers, RootsAsk, self._answer_roots_ask)
 
     async def survey(self, request: KeysRequest, timeout_ms: float) -> RootSurvey | None:
-        """Ask the bucket's replicas for their Merkle roots. None if no partition can be skipped now."""
+        """Ask the bucket's replicas for their Merkle roots. None if no partition can or need be skipped now."""
         view, version = self._view, self._view.version
-        if view.ring.transition is not None:
+        if view.ring.transition is not None or self._fills_page_soon(request):
             return None
         others = sorted(set[int]().union(*self._replica_sets(listed_views(view, request))) - {self._ports.number})
         if not all(map(self._peers.usable, others)):
@@ -82,7 +87,8 @@ class EmptyPartitions(Component):
         now_ms = 0 if request.deleted else self._ports.clock.wall_ms()
         ask = partial(RootsAsk, ring_version=version, bucket=request.bucket, now_ms=now_ms)
         found = await answers_with_own(self._peers, others, ask, timeout_ms, self._answer_roots_ask)
-        roots = [found[member].roots for member in sorted(found) if len(found[member].roots) == self._roots_struct.size]
+        packed = [self._packed_roots(found[member]) for member in sorted(found)]
+        roots = [one for one in packed if len(one) == self._roots_struct.size]
         if len(roots) <= len(others) or view.version != version:
             return None
         before_ms, self._surveyed_ms = self._surveyed_ms, self._ports.clock.wall_ms()
@@ -96,13 +102,34 @@ class EmptyPartitions(Component):
             del self._roots_when_empty[next(iter(self._roots_when_empty))]
         return RootSurvey(roots, when_empty)
 
+    def _fills_page_soon(self, request: KeysRequest) -> bool:
+        """True if one request's partitions probably fill the page, judging by a few of this node's own."""
+        if request.prefix or request.start or request.stop or request.among or request.hidden:
+            return False
+        placements = listed_views(self._view, request)[0].placements
+        own = (partition for partition, placement in enumerate(placements) if placement.coordinates)
+        counts = [self._counted_keys(partition, request.bucket) for partition in islice(own, _SAMPLED_PARTITIONS)]
+        return min(counts, default=0) * SCAN_PARTITIONS_MAX >= request.limit
+
+    def _counted_keys(self, partition: int, bucket: bytes) -> int:
+        tallies = self._storage.sizes.partitions[partition].tallies.values()
+        return sum([one.keys for one in tallies if bucket in (one.bucket, ALL_BUCKETS)])
+
+    def _packed_roots(self, reply: RootsReply | OccupiedRoots) -> bytes:
+        if isinstance(reply, RootsReply):
+            return reply.roots
+        packed = bytearray(self._roots_struct.size)
+        for partition, root in reply.roots.items():
+            _ROOT_STRUCT.pack_into(packed, 8 * partition, root)
+        return bytes(packed)
+
     def _replica_sets(self, listed: list[BucketView]) -> dict[tuple[int, ...], int]:
         """Map each distinct replica set that a listing reads from to one of that set's partitions."""
         return {
             replicas: partition for view in listed for replicas, partition in self._cached_replica_sets(view).items()
         }
 
-    async def _answer_roots_ask(self, ask: RootsAsk) -> RootsReply:
+    async def _answer_roots_ask(self, ask: RootsAsk) -> RootsReply | OccupiedRoots:
         if not self._has_exact_roots(ask):
             return RootsReply(ask.id, Status.NOT_READY, b"")
         forests = [forest.roots for forest in self._storage.trees.forests.values()]
@@ -112,6 +139,8 @@ class EmptyPartitions(Component):
         unique_root = 1 + self._ports.rng.below(_ROOT_MAX)
         for partition in self._partitions_with_logged_writes(ask.bucket):
             roots[partition] = unique_root
+        if self._view.level >= LEVEL_0_17 and len(roots) - roots.count(0) <= _OCCUPIED_SHARE_MAX * len(roots):
+            return OccupiedRoots(ask.id, Status.OK, {one: roots[one] for one in compress(count(), roots)})
         return RootsReply(ask.id, Status.OK, self._roots_struct.pack(*roots))
 
     def _partitions_with_logged_writes(self, bucket: bytes) -> list[int]:

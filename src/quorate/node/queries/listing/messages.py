@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.base.errors import PeerError
-from quorate.base.limits import SCAN_PARTITIONS_MAX
+from quorate.base.limits import SCAN_PARTITIONS_MAX, SLOTS
 from quorate.base.ranges import Bucket, BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition, Sums
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
@@ -98,6 +98,19 @@ class RootsReply(PeerReply, frozen=True, tag=247):
         return LIGHT_BYTES + len(self.roots)
 
 
+class OccupiedRoots(PeerReply, frozen=True, tag=227):
+    """Replaces a `RootsReply` in which most roots would be 0, and has only the others. Since level 16."""
+
+    roots: Annotated[dict[Partition, Hash], Meta(max_length=SLOTS)]
+
+    def weigh(self) -> int:
+        """The estimated size of this message in bytes."""
+        return LIGHT_BYTES + 12 * len(self.roots)
+
+    def check(self, checks: Checks) -> None:
+        checks.partitions(self.roots)
+
+
 class RootsAsk(PeerMessage, frozen=True, tag=246):
     """Asks a member for its Merkle roots, once they include all writes of `bucket` that it has accepted."""
 
@@ -107,4 +120,4 @@ class RootsAsk(PeerMessage, frozen=True, tag=246):
     now_ms: Count = 0
     """If set, a partition without live keys of `bucket` at this time may be reported as empty."""
 
-    replies = (RootsReply,)
+    replies = (RootsReply, OccupiedRoots)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_16, LEVEL_0_17
 from quorate.interface.store import KeysRequest
-from quorate.node.queries.listing.messages import RootsAsk, Scan
+from quorate.node.queries.listing.messages import OccupiedRoots, RootsAsk, RootsReply, Scan
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.cluster_client import call
 from tests.support.scenarios.collecting import lose_hints, put_and_delete
 
 
@@ -64,3 +66,23 @@ def test_a_key_that_seemed_expired_is_listed_again_after_the_clock_is_corrected(
     assert list_all_keys(cluster) == []
     cluster.wait(hours=-1)
     assert list_all_keys(cluster) == [b"k"]
+
+
+@pytest.mark.parametrize(
+    ("level", "count", "kind"),
+    [(LEVEL_0_17, 3, OccupiedRoots), (LEVEL_0_17, 40, RootsReply), (LEVEL_0_16, 3, RootsReply)],
+)
+def test_replicas_with_few_keys_send_only_the_roots_of_their_partitions(level, count, kind):
+    cluster, keys = SmallCluster(partitions=128, level=level), sorted(b"%d" % number for number in range(count))
+    for key in keys:
+        cluster.put(1, key, b"v")
+    assert list_all_keys(cluster) == keys
+    assert cluster.count_sent(kind) == cluster.count_sent((OccupiedRoots, RootsReply)) > 0
+
+
+def test_randomkey_scans_one_partition_and_reaches_many_keys():
+    cluster, names = SmallCluster(partitions=8), [b"b:%d" % number for number in range(100)]
+    call(cluster, "MSET", *[word for name in names for word in (name, "v")])
+    found = {call(cluster, "RANDOMKEY") for _ in range(20)}
+    assert len(found) > 10 and found <= set(names)
+    assert {len(message.positions) for _, _, message in cluster.sent if isinstance(message, Scan)} == {1}
