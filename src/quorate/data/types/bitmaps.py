@@ -23,6 +23,8 @@ from quorate.values.requests import PutRequest
 BITS_ERROR_PREFIX: Final = "changes of bits need"
 _CHUNK_BYTES: Final = 1 << 20
 """How many bytes are scanned between two pauses."""
+_FIRST_SEARCH_BITS: Final = 1_024
+"""A search doubles this in each step, so that its cost follows the distance to the bit."""
 FIELDS_PER_STEP: Final = 1_024
 
 
@@ -84,12 +86,15 @@ async def position(session: Session, key: Key, bit: int, span: BitRange, open_en
     if value is None:
         return -bit
     bits = span.bits(len(value))
-    for offset, width in _split_into_chunks(bits):
-        if offset > bits.start:
+    offset, width = bits.start, _FIRST_SEARCH_BITS
+    while offset < bits.stop:
+        if offset - bits.start >= 8 * _CHUNK_BYTES:
             await session.pause()
+        width = min(width, 8 * _CHUNK_BYTES, bits.stop - offset)
         found = _read_bits(value, offset, width) ^ (0 if bit else (1 << width) - 1)
         if found:
             return offset + width - found.bit_length()
+        offset, width = offset + width, 2 * width
     return bits.stop if bits and open_ended and not bit else -1
 
 

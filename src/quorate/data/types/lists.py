@@ -90,8 +90,8 @@ async def _search(
             await session.pause()
         step = min(step, members.chunk_members(), most - done)
         begin = size - done - step if backwards else done
-        part = await paged_reads.read_fetching_pages(session.store, partial(members.slice, begin, begin + step))
-        equal = [(index, element.name) for index, element in enumerate(part, begin) if element.value == value]
+        search = partial(members.find_value, value, begin, begin + step)
+        equal = await paged_reads.read_fetching_pages(session.store, search)
         found += reversed(equal) if backwards else equal
         done, step = done + step, 2 * step
     del found[found_max or size :]

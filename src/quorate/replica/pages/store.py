@@ -101,6 +101,7 @@ class PageStore:
         self.cache = PageCache()
         self.holds = HeldTrees(clock)
         self._find_cached: Callable[[bytes], bytes | None] = self.cache.encoded
+        self._read_encoded: Callable[[bytes, bytes], bytes | None] = self._read_through_cache
         self.logs = PageLogs(commits)
         self._on_page_read: Callable[[bytes, bytes], None] = self.logs.use
         self._early_pushes: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
@@ -117,7 +118,8 @@ class PageStore:
         """Return the pages of a key. With `may_wait`, uncached pages may raise `PagesMissing`, which the caller must
         first pass to `ColdPages.warms`.
         """
-        pages = PageSet(key, partial(self.decoded_rows, key), self._find_cached, self._on_page_read)
+        load = partial(self.decoded_rows, key)
+        pages = PageSet(key, load, self._find_cached, self._on_page_read, self._read_encoded)
         if may_wait and self._cold_reads.is_on:
             pages.is_cold = partial(self._is_cold, key)
         return pages
@@ -179,6 +181,12 @@ class PageStore:
         for listener in self.on_written:
             listener()
         self.source().fetch(key, ids, 0, lambda fetched: None)
+
+    def _read_through_cache(self, key: bytes, page: bytes) -> bytes | None:
+        encoded = self.cache.encoded(page)
+        if encoded is None and (encoded := self.encoded(key, page)) is not None:
+            self.cache.remember(page, encoded)
+        return encoded
 
     def decoded_rows(self, key: bytes, page: bytes) -> Rows | None:
         rows = self.cache.rows(page)

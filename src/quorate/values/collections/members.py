@@ -11,6 +11,8 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
+import msgspec
+
 from quorate.base.failure import Code, CodedError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.dynamo.requests import Collection
@@ -74,6 +76,10 @@ class Members:
         if 0 <= limit < end - begin:
             begin, end = (end - limit, end) if reverse else (begin, begin + limit)
         return self.slice(begin, end)[:: -1 if reverse else 1]
+
+    def find_value(self, value: bytes, begin: int, end: int) -> list[tuple[int, bytes]]:
+        """Return the position and name of each element of a list that equals `value`, among those of `slice`."""
+        return [(at, one.name) for at, one in enumerate(self.slice(begin, end), begin) if one.value == value]
 
     def chunk_members(self) -> int:
         """Return how many members a caller should read in one iteration of the event loop."""
@@ -178,6 +184,10 @@ class PagedMembers(Members):
             return elements_in(tree.row_at_end(self.pages, shown.root, begin > 0))
         rows = bounded(tree.between(self.pages, shown.root, begin, end))
         return tuple([element for row in rows for element in elements_in(row)])
+
+    def find_value(self, value: bytes, begin: int, end: int) -> list[tuple[int, bytes]]:
+        likely = tree.containing(self.pages, self.shown.root, begin, end, msgspec.msgpack.encode(value))
+        return [(at, row[0]) for at, row in likely if elements_in(row)[0].value == value]
 
     def chunk_members(self) -> int:
         stored = paged_in(self._tree_element)

@@ -175,6 +175,10 @@ def _find_no_page(page: bytes) -> None:
     return None
 
 
+def _read_no_page(key: bytes, page: bytes) -> None:
+    return None
+
+
 def _ignore_read(key: bytes, root: bytes) -> None:
     pass
 
@@ -188,14 +192,16 @@ class PageSet:
         load: Callable[[bytes], Rows | None] = _find_no_page,
         cached: Callable[[bytes], bytes | None] = _find_no_page,
         on_read: Callable[[bytes, bytes], None] = _ignore_read,
+        read_encoded: Callable[[bytes, bytes], bytes | None] = _read_no_page,
     ) -> None:
         """`load` reads a stored page, and `cached` returns its bytes if they are in memory. `on_read(key, root)` is
-        called when one of `roots` is used."""
+        called when one of `roots` is used. `read_encoded(key, page)` reads a stored page without decoding it."""
         self.key = key
         """The storage key that the pages belong to."""
         self._load_page = load
         self._find_cached_encoding = cached
         self._on_read = on_read
+        self._read_encoded = read_encoded
         self.made: dict[bytes, NewPage] = {}
         """The new pages, by id."""
         self.replaced: list[bytes] = []
@@ -239,6 +245,13 @@ class PageSet:
         if self.is_cold is not None and page not in (self.warmed or ()) and self.is_cold(page):
             return self.fetched.get(page)
         return (self.fetched.get(page) if self.fetched else None) or self._load_page(page)
+
+    def may_contain(self, page: bytes, part: bytes) -> bool:
+        """False if the encoded page lacks the bytes `part`. That is much cheaper to find out than its rows."""
+        if page in self.made or page in self.fetched or (self.is_cold is not None and self.is_cold(page)):
+            return True
+        encoded = self._read_encoded(self.key, page)
+        return encoded is None or part in encoded
 
     def get(self, page: bytes) -> Rows:
         rows = self.find(page)

@@ -109,15 +109,34 @@ def between(pages: PageSet, root: bytes, begin: int, end: int) -> Iterator[Row]:
         for (page, start), rows in zip(starts.items(), pages.get_all(list(starts)), strict=True):
             if page[0] == LEAF:
                 yield from rows[max(0, begin - start) : end - start]
-                continue
-            at = start
-            for row in rows:
-                if at >= end:
-                    break
-                if at + row[2] > begin:
-                    below[row[1]] = at
-                at += row[2]
+            else:
+                _add_children_between(below, rows, start, begin, end)
         starts = below
+
+
+def _add_children_between(starts: dict[bytes, int], rows: Rows, at: int, begin: int, end: int) -> None:
+    """Add each child with rows between these positions to `starts`, with its first position. `rows` begin `at`."""
+    for row in rows:
+        if at >= end:
+            break
+        if at + row[2] > begin:
+            starts[row[1]] = at
+        at += row[2]
+
+
+def containing(pages: PageSet, root: bytes, begin: int, end: int, part: bytes) -> list[tuple[int, Row]]:
+    """Those rows of `between` whose item contains `part`, with their positions. Leaves without it are not decoded."""
+    found: list[tuple[int, Row]] = []
+    starts = {root: 0} if root and begin < end else {}
+    while starts:
+        below: dict[bytes, int] = {}
+        for (page, start), rows in zip(starts.items(), pages.get_all(list(starts)), strict=True):
+            if page[0] == LEAF:
+                found += [(at, row) for at, row in enumerate(rows, start) if begin <= at < end and part in row[1]]
+            else:
+                _add_children_between(below, rows, start, begin, end)
+        starts = {page: start for page, start in below.items() if page[0] != LEAF or pages.may_contain(page, part)}
+    return found
 
 
 def row_at_end(pages: PageSet, root: bytes, last: bool) -> Row:
