@@ -21,10 +21,12 @@ from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, not_found
-from quorate.data.tables.storage import decoded, encode, load, store
+from quorate.data.tables.storage import decoded, encode, load, put_request, store
 from quorate.data.tables.table import Stream, Table
 from quorate.data.tables.values import Item, item_size
+from quorate.dynamo.requests import GetResult
 from quorate.values.indexes.item_keys import sortable_bytes
+from quorate.values.requests import PutRequest
 
 PAGE_POSITIONS: Final = 1_000
 """The number of positions reserved for each page, which is more than the number of records that fit in one."""
@@ -113,26 +115,40 @@ def make_change_record(table: Table, old: Item | None, new: Item | None, now_ms:
     return Record(now_ms, event, keys, *images, expired, 0 if new is None or "NEW" in view else _digest(new))
 
 
-async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
-    """Add records to a shard, inside a transaction. Raises `TableError` if the table is being deleted."""
-    page, full = await load(inside, head, _PAGE_DECODER) or Page(), []
-    if page.closed is True:
-        raise not_found()
+def _add_records(page: Page, records: Sequence[Record]) -> tuple[Page, list[Page]]:
+    """Add records to the head `page`. Returns the new head, and the pages that have become full."""
+    full = []
     for record in records:
         page.last_ms = max(page.last_ms, record.at_ms)
         page.records.append(msgspec.Raw(encode(msgspec.structs.replace(record, at_ms=page.last_ms))))
         if sum(map(len, page.records)) > limits.STREAM_PAGE_BYTES:
             full.append(page)
             page = Page(page.number + 1, page.last_ms)
+    return page, full
+
+
+def put_with_record(head: Key, found: GetResult, record: Record) -> PutRequest | None:
+    """The put that adds `record` to the head `found`. None if that needs `append`: the head is full or closed."""
+    page, full = _add_records(decoded(found, _PAGE_DECODER) or Page(), [record])
+    return None if full or page.closed is True else put_request(head, page)
+
+
+async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
+    """Add records to a shard, inside a transaction. Raises `TableError` if the table is being deleted."""
+    page = await load(inside, head, _PAGE_DECODER) or Page()
+    if page.closed is True:
+        raise not_found()
+    page, full = _add_records(page, records)
     workspace = inside.workspace
     assert workspace is not None, "the caller runs a transaction"
-    if full and workspace.lacks([_page_key(head, one.number) for one in full]):
+    full_keys = [_page_key(head, one.number) for one in full]
+    if full and workspace.lacks([key for key in full_keys if key not in workspace.reads and not workspace.load(key)]):
         # The batch of transactions will run again once these page keys are read. Its later transactions may fill more
         # pages, so request twice as many keys.
         filled = page.number - (decoded(workspace.reads[head], _PAGE_DECODER) or Page()).number
         workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
-    for one in full:
-        await store(inside, _page_key(head, one.number), one, limits.STREAM_RETENTION_MS)
+    for key, one in zip(full_keys, full, strict=True):
+        await store(inside, key, one, limits.STREAM_RETENTION_MS)
     await store(inside, head, page)
 
 

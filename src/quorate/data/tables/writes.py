@@ -2,7 +2,7 @@
 
 An unconditional put or delete that needs no old item and no stream record is a single write. Any other change is a
 transaction: it reads the items, computes the new ones, and commits them with their stream records if none has changed.
-If it has one item and no stream, its first attempt needs no workspace (`data.transactions.uncontended`).
+If it has one item, its first attempt needs no workspace (`data.transactions.uncontended`).
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ async def write_guarded(
     `TransactionCancelled`."""
     try:
         # A retry may have to add its first attempt's stream record (`late_writes`), which only `write_all` does.
-        if write.table.stream is None and not write.is_retry:
+        if not write.is_retry:
             results = await _Transaction(catalog, [write], guard).run_if_uncontended(session)
             if results is not None:
                 return results
@@ -281,8 +281,8 @@ class _Transaction:
         return results
 
     async def run_if_uncontended(self, session: Session) -> list[Written] | None:
-        """Try once to apply a single write to a table without a stream. Returns None if nothing was done."""
-        key, guard = self._item_keys[0], self._guard
+        """Try once to apply a single write. Returns None if nothing was done."""
+        key, head, guard = self._item_keys[0], self._stream_head_keys[0], self._guard
         require(session.account, Need.READ, key[0])
         require(session.account, Need.WRITE, key[0])
         session.adjust(resolve_ms=limits.RESOLVE_MS)
@@ -298,12 +298,11 @@ class _Transaction:
             except TransactionCancelled as cancelled:
                 outcome = cancelled
                 return []
-            old, new = outcome[0]
-            puts = [] if old == new else [put_request(key, new)]
-            return puts if guard is None else [*puts, guard.record(outcome, now_ms)]
+            puts = self._puts_for(outcome[0], found[-1], now_ms)
+            return puts if guard is None or puts is None else [*puts, guard.record(outcome, now_ms)]
 
         try:
-            if not await commit_if_uncontended(session, self._keys, plan):
+            if not await commit_if_uncontended(session, self._keys if head is None else [*self._keys, head], plan):
                 return None
             if isinstance(outcome, TransactionCancelled):
                 raise outcome
@@ -313,6 +312,18 @@ class _Transaction:
             _note_writes_in_doubt(session, self._catalog, self._writes, error)
             raise
         return outcome
+
+    def _puts_for(self, written: Written, found_head: GetResult, now_ms: int) -> list[PutRequest] | None:
+        """The puts of a single write and its stream record. None if the record needs a workspace."""
+        if written.old == written.new:
+            return []
+        write, head = self._writes[0], self._stream_head_keys[0]
+        put = put_request(self._item_keys[0], written.new)
+        if head is None:
+            return [put]
+        record = streams.make_change_record(write.table, *written, now_ms, write.kind == EXPIRE)
+        head_put = streams.put_with_record(head, found_head, record)
+        return None if head_put is None else [put, head_put]
 
     def _are_tables_current(self, session: Session) -> bool:
         self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])

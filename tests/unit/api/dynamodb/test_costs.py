@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from quorate.data.tables import limits
 from quorate.data.tables.completions import Attempt
 from quorate.replica.registers.messages import Accept, Hurry
 from tests.support.clusters.small_cluster import messages_to, no_messages
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, index, item, values
+from tests.unit.api.dynamodb.requests import stream_options
 
 KEY = item(pk="a")
 INCREMENT = {"TableName": TABLE, "Key": KEY, "UpdateExpression": "ADD n :n", **values(n=1)}
@@ -35,6 +37,21 @@ def test_uncontended_changes_of_an_item_need_no_workspace(size):
         )
         cluster.world.run(300)
     assert workspaces(cluster) == before
+
+
+def test_a_lone_write_adds_its_stream_record_without_a_workspace(cluster):
+    arn = cluster.create(**stream_options())["LatestStreamArn"]
+    before = workspaces(cluster)
+    for node in cluster.nodes:
+        for _ in range(2):
+            cluster.ask("PutItem", node, Item=item(pk="a", n=node))
+        cluster.world.run(300)
+    cluster.ask("DeleteItem", Key=KEY)
+    assert workspaces(cluster) == before
+    cluster.ask("PutItem", Item=item(pk="fills the page", text="x" * limits.STREAM_PAGE_BYTES))
+    cluster.ask("PutItem", Item=KEY)
+    events = [record["eventName"] for record in cluster.records(arn)]
+    assert events == ["INSERT", "MODIFY", "MODIFY", "REMOVE", "INSERT", "INSERT"]
 
 
 def test_concurrent_updates_at_all_nodes_each_count_once(cluster):
