@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import random
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
+from itertools import product
 
 import pytest
 import redis
@@ -135,3 +137,23 @@ def test_a_script_without_keys_runs_once_at_a_leader_of_either_release(nodes):
                 counts += [db.eval(script, 0, upgraded), db.eval(script, 0, upgraded)]
                 counts += db.pipeline().eval(script, 0, upgraded).eval(script, 0, upgraded).execute()
         assert counts == list(range(1, 13))
+
+
+def test_small_changes_of_large_records_reach_the_replicas_of_either_release(nodes):
+    value, elements = random.Random(1).randbytes(100_000), list(range(300))
+    nodes.found(PREVIOUS, 3)
+    for conflicts in ("lww", "none"):
+        nodes.run(PREVIOUS, "bucket", "set", conflicts, f"conflicts={conflicts}", "--yes")
+    nodes.stop(1)
+    nodes.start(CURRENT, 1)
+    with nodes.redis(1) as new, nodes.redis(2) as old:
+        eventually("a leader serves", lambda: new.exists(*[f"none:{number}" for number in range(8)]) == 0)
+        for key, (writer, reader) in product(("lww:", "none:"), [(new, old), (old, new)]):
+            for name in (f"{key}{number}" for number in range(4)):
+                assert reader.set(name, value) and writer.expire(name, 900)
+                assert 800 < reader.ttl(name) <= 900 and reader.getex(name, ex=500) == value
+                assert writer.persist(name) and reader.ttl(name) == -1 and writer.delete(name)
+                assert reader.pfadd(name, *elements) and writer.pfadd(name, "a", "b", "c")
+                assert not reader.pfadd(name, "a", "b", "c") and reader.pfcount(name) == writer.pfcount(name) > 290
+        assert new.dbsize() == old.dbsize() == len(new.keys()) == len(list(old.scan_iter())) == 8
+        assert old.exists(new.randomkey())

@@ -11,12 +11,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import inf, log, sqrt
+from struct import Struct
 from typing import Final
 
 REGISTER_COUNT: Final = 1 << 14
 _ZERO_RUN_MAX: Final = 64 - 14
 """The longest run of zeros in the bits of a hash that do not choose the register."""
 REGISTER_MAX: Final = _ZERO_RUN_MAX + 1
+ADDITION_STRUCT: Final = Struct(">HB")
+"""A register's index and value."""
 _MURMUR_SEED: Final = 0xADC83B19
 _MURMUR_MULTIPLIER: Final = 0xC6A4A7935BD1E995
 _64_BITS: Final = (1 << 64) - 1
@@ -40,18 +43,40 @@ def hash_of(element: bytes) -> int:
 def registers_of(elements: Iterable[bytes]) -> bytes:
     """The sketch of these elements: one byte for each register."""
     registers = bytearray(REGISTER_COUNT)
-    for element in elements:
-        found = hash_of(element)
-        rest = found >> 14 | 1 << _ZERO_RUN_MAX
-        run = (rest & -rest).bit_length()
-        index = found & REGISTER_COUNT - 1
+    for index, run in map(_register_for, elements):
         registers[index] = max(registers[index], run)
     return bytes(registers)
 
 
+def _register_for(element: bytes) -> tuple[int, int]:
+    """The index of the register that `element` raises, and the value."""
+    found = hash_of(element)
+    rest = found >> 14 | 1 << _ZERO_RUN_MAX
+    return found & REGISTER_COUNT - 1, (rest & -rest).bit_length()
+
+
+def sparse_registers_of(elements: Iterable[bytes]) -> bytes:
+    """The sketch of a few elements in the *sparse* encoding: an `ADDITION_STRUCT` for each register that is not 0."""
+    highest = dict(sorted(map(_register_for, elements)))
+    return b"".join([ADDITION_STRUCT.pack(index, run) for index, run in highest.items()])
+
+
+def is_sparse(registers: bytes) -> bool:
+    """The length tells the encodings apart, because `REGISTER_COUNT` is no multiple of an addition's size."""
+    return not len(registers) % ADDITION_STRUCT.size
+
+
+def is_valid_if_sparse(registers: bytes) -> bool:
+    if not is_sparse(registers):
+        return True
+    additions = ADDITION_STRUCT.iter_unpack(registers)
+    return len(registers) < REGISTER_COUNT and all(index < REGISTER_COUNT for index, _ in additions)
+
+
 def estimate(registers: bytes) -> int:
     """The estimated number of distinct items in a sketch."""
-    counts = [registers.count(run) for run in range(_ZERO_RUN_MAX + 2)]
+    # Most values occur in no register, and a search shows that many times faster than a count.
+    counts = [registers.count(run) if run in registers else 0 for run in range(_ZERO_RUN_MAX + 2)]
     total = REGISTER_COUNT * _tau(1 - counts[-1] / REGISTER_COUNT)
     for count in reversed(counts[1:-1]):
         total = (total + count) / 2

@@ -46,7 +46,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.messages import FarWrite
 from quorate.node.consistent.messages import LocalRead
 from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush, PagesRead
-from quorate.replica.registers.messages import Accept, GroupMessage, Promise
+from quorate.replica.registers.messages import Accept, EditedAccept, GroupMessage, Promise
 from quorate.replica.retries.deduplication_store import row_keys_of
 from quorate.replica.retries.messages import DeduplicationAsk
 from quorate.storage.cold_reads import RowFinder
@@ -296,6 +296,8 @@ class ColdRequests(Component):
                 rows += self._cold_reads.uncached_rows_for(
                     [key for one in unapplied if one.ballot.step <= last for key in one.records], True
                 )
+            if isinstance(message, EditedAccept):
+                rows += self._cold_reads.uncached_rows_for([one.key for one in message.edited], False)
             if self._storage.tails.before_append is not None:  # That hook reads the records that the entries replace.
                 rows += self._cold_reads.uncached_rows_for([key for key, _ in records], False)
             return rows

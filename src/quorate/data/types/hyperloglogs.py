@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
-from quorate.base.hyperloglog import REGISTER_COUNT, estimate, registers_of
+from quorate.base.feature_level import LEVEL_0_17
+from quorate.base.hyperloglog import REGISTER_COUNT, estimate, registers_of, sparse_registers_of
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
@@ -14,9 +16,14 @@ from quorate.dynamo.requests import GetResult
 from quorate.values.elements.changes import RAISE, Change
 from quorate.values.elements.elements import HYPERLOGLOG, bytewise_maximum, value_of
 
+_SPARSE_ELEMENTS_MAX: Final = 256
+"""Up to this many elements are sent as their own registers, and not as a whole sketch."""
 
-async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
-    """Add elements. Returns True if the key is new, or its estimate may have changed."""
+
+async def add(session: Session, key: Key, elements: list[bytes], level: int) -> bool:
+    """Add elements at the feature `level`. Returns True if the key is new, or its estimate may have changed."""
+    if len(elements) <= _SPARSE_ELEMENTS_MAX and level >= LEVEL_0_17:
+        return await _raise_registers(session, key, sparse_registers_of(elements))
     sketches = await slices.convert_slices(session, elements.copy(), registers_of)
     return await _raise_registers(session, key, sketches[0] if len(sketches) == 1 else bytewise_maximum(sketches))
 
@@ -46,4 +53,4 @@ async def _raise_registers(session: Session, key: Key, registers: bytes) -> bool
 def _merge_registers(found: list[GetResult]) -> bytes:
     # HyperLogLogs are never stored in pages.
     sketches = [value_of(one.collection.elements) for one in found if one.collection is not None]
-    return bytewise_maximum([bytes(REGISTER_COUNT), *[sketch for sketch in sketches if isinstance(sketch, bytes)]])
+    return bytewise_maximum([sketch for sketch in sketches if isinstance(sketch, bytes)] or [bytes(REGISTER_COUNT)])

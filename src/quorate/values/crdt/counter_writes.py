@@ -7,7 +7,7 @@ from math import isinf, isnan
 from typing import Final
 
 from quorate.base.errors import CallerError
-from quorate.base.hyperloglog import REGISTER_COUNT
+from quorate.base.hyperloglog import REGISTER_COUNT, is_sparse
 from quorate.base.numbers import number_of, refuse_overflow, text_of, total
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.requests import Outcome
@@ -181,7 +181,7 @@ def raise_registers(buffer: EditBuffer, name: bytes, elements: list[Element], re
     counted = buffer.without_reset_sums(elements)
     raises = not counted or not sketches.includes_registers(counted, registers)
     own = [element for element in counted if element.actor == buffer.actor]
-    if event.merges and len(registers) == REGISTER_COUNT:
+    if event.merges and (len(registers) == REGISTER_COUNT or is_sparse(registers)):
         after = sketches.add(own, event.element(name, registers), raises, event.now_ms, event.rules)
     else:
         after = [event.element(name, sketches.union_of_registers(own, registers))] if raises else None

@@ -26,6 +26,13 @@ _EDIT_BYTES: Final = 24
 """Maximum encoding overhead of one edit."""
 
 
+def weigh_edits(edits: tuple[Edit, ...]) -> int:
+    size_bytes = 0
+    for edit in edits:
+        size_bytes += _EDIT_BYTES + len(edit[2])
+    return size_bytes
+
+
 class PartialWrite(PeerRequest, frozen=True, tag=53):
     """Replicates a large record as a diff against the version that the replica is expected to hold
     (`values.crdt.edits`).
@@ -42,10 +49,7 @@ class PartialWrite(PeerRequest, frozen=True, tag=53):
     """The digest of the record after the edits."""
 
     def weigh(self) -> int:
-        size_bytes = LIGHT_BYTES
-        for edit in self.edits:
-            size_bytes += _EDIT_BYTES + len(edit[2])
-        return size_bytes
+        return LIGHT_BYTES + weigh_edits(self.edits)
 
 
 class ReadAfterPuts(PeerRequest, frozen=True, tag=199):

@@ -24,7 +24,7 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final, NamedTuple
 
-from quorate.base.hyperloglog import REGISTER_COUNT
+from quorate.base.hyperloglog import ADDITION_STRUCT, REGISTER_COUNT, is_sparse
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.storage.element_types import Element
 from quorate.values.elements.elements import HYPERLOGLOG, bytewise_maximum, value_of
@@ -40,8 +40,6 @@ _counter: Final = attrgetter("counter")
 _HEADER_STRUCT: Final = Struct(">QQQQI")
 _EVENT_STRUCT: Final = Struct(">QH")
 """The header of an event in the log: its HLC time, and the number of its additions."""
-_ADDITION_STRUCT: Final = Struct(">HB")
-"""One addition in the log: a register's index and value."""
 _LOG_OFFSET: Final = REGISTER_COUNT + _HEADER_STRUCT.size
 _NONZERO_BYTE_PATTERN: Final = re.compile(rb"[^\0]")
 
@@ -69,12 +67,12 @@ class Sketch(NamedTuple):
         """Return this sketch after a write at the HLC `time` has added `registers` to it."""
         log, thinned_bytes = self.log, self.thinned_bytes
         if time > self.logged_after:
-            places = [found.start() for found in _NONZERO_BYTE_PATTERN.finditer(registers)]
-            log += _encode_log_event(time, [(place, registers[place]) for place in places])
+            additions = _as_sparse(registers)
+            log += _EVENT_STRUCT.pack(time, len(additions) // ADDITION_STRUCT.size) + additions
         if 2 * len(log) > 3 * max(thinned_bytes, REGISTER_COUNT):
             log = _drop_superseded_additions(log)
             thinned_bytes = len(log)
-        registers = bytewise_maximum([self.registers, registers])
+        registers = _raised(self.registers, registers)
         return self._replace(registers=registers, thinned_bytes=thinned_bytes, log=log)
 
     def merged_with(self, older: Sequence[Element]) -> Sketch:
@@ -112,7 +110,7 @@ class Sketch(NamedTuple):
             return self
         rest, registers = self.without_log_until(time), bytearray(REGISTER_COUNT)
         for _, begin, end in _scan_log_events(rest.log):
-            for place, value in _ADDITION_STRUCT.iter_unpack(rest.log[begin:end]):
+            for place, value in ADDITION_STRUCT.iter_unpack(rest.log[begin:end]):
                 registers[place] = max(registers[place], value)
         # Start the log after `time`, so that applying the same reset again changes nothing.
         return rest._replace(registers=bytes(registers), logged_after=time + 1)
@@ -137,7 +135,7 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Wr
     if last is None or sketch is None or (is_shared and len(own) < SKETCHES_MAX and last.time < added.time):
         if not raises and not lost_ms:
             return None
-        others, sketch = own, Sketch(registers, added.counter, lost_ms, added.time)
+        others, sketch = own, Sketch(union_of_registers([], registers), added.counter, lost_ms, added.time)
     elif is_shared:
         sketch = sketch.with_registers(registers, added.time)
     elif sketch.is_overdue(now_ms, kept_ms):
@@ -153,16 +151,26 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Wr
 
 
 def union_of_registers(elements: Sequence[Element], registers: bytes) -> bytes:
-    return bytewise_maximum(
-        [registers, *[element.value[:REGISTER_COUNT] for element in elements if isinstance(element.value, bytes)]]
-    )
+    """The union of these sketches and `registers`, which may be sparse."""
+    stored = [element.value[:REGISTER_COUNT] for element in elements if isinstance(element.value, bytes)]
+    return _raised(bytewise_maximum(stored or [bytes(REGISTER_COUNT)]), registers)
+
+
+def _raised(registers: bytes, added: bytes) -> bytes:
+    """The union of `registers` and `added`, which may be sparse."""
+    if not is_sparse(added):
+        return bytewise_maximum([registers, added])
+    raised = bytearray(registers.ljust(REGISTER_COUNT, b"\0"))
+    for place, value in ADDITION_STRUCT.iter_unpack(added):
+        raised[place] = max(raised[place], value)
+    return bytes(raised)
 
 
 def includes_registers(elements: Sequence[Element], registers: bytes) -> bool:
     """True if `registers` would raise no register of the union of these sketches."""
     before = value_of(elements)
     assert isinstance(before, bytes)
-    return bytewise_maximum([before, registers]) == before
+    return _raised(before, registers) == before
 
 
 def has_log(element: Element) -> bool:
@@ -179,10 +187,11 @@ def sketch_in(element: Element) -> Sketch:
     return Sketch(value[:REGISTER_COUNT], run, lost_ms, logged_after, absorbed, thinned_bytes, value[_LOG_OFFSET:])
 
 
-def _encode_log_event(time: int, additions: list[tuple[int, int]]) -> bytes:
-    return _EVENT_STRUCT.pack(time, len(additions)) + b"".join(
-        [_ADDITION_STRUCT.pack(place, value) for place, value in additions]
-    )
+def _as_sparse(registers: bytes) -> bytes:
+    if is_sparse(registers):
+        return registers
+    places = [found.start() for found in _NONZERO_BYTE_PATTERN.finditer(registers)]
+    return b"".join([ADDITION_STRUCT.pack(place, registers[place]) for place in places])
 
 
 def _scan_log_events(log: bytes) -> Iterator[tuple[int, int, int]]:
@@ -191,7 +200,7 @@ def _scan_log_events(log: bytes) -> Iterator[tuple[int, int, int]]:
     while at < len(log):
         time, count = _EVENT_STRUCT.unpack_from(log, at)
         begin = at + _EVENT_STRUCT.size
-        at = begin + count * _ADDITION_STRUCT.size
+        at = begin + count * ADDITION_STRUCT.size
         yield time, begin, at
 
 

@@ -14,6 +14,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from quorate.base.hyperloglog import is_valid_if_sparse
 from quorate.base.limits import (
     CHANGES_MAX,
     CHANGES_PER_MS_MIN,
@@ -46,7 +47,7 @@ ADD: Final = 2
 infinite, so a sorted set encodes both the increment and the outcome with `values.elements.elements.encode_score`."""
 RAISE: Final = 3
 """Raise each register of a HyperLogLog to the matching byte in `value`, if that is higher. The outcome is 1 if any
-register rose, else 0."""
+register rose, else 0. Since level 16, `value` may have the sparse encoding (`base.hyperloglog`)."""
 CLEAR: Final = 4
 """Remove the key's whole value, of any type. `Change.name` is ignored. The outcome is 1 if the key existed."""
 EXCHANGE: Final = 5
@@ -352,7 +353,7 @@ def _value_fits_type(change: Change, kind: bytes) -> bool:
     """True if an `ASSIGN`, `ADD` or `RAISE` has a value that elements of this `kind` can hold."""
     value = change.value
     if change.action == RAISE:
-        return kind == HYPERLOGLOG and isinstance(value, bytes)
+        return kind == HYPERLOGLOG and isinstance(value, bytes) and is_valid_if_sparse(value)
     if kind == SORTED_SET:
         return isinstance(value, bytes) and len(value) == 8 and not isnan(decode_score(value))
     if change.action == ADD:

@@ -101,7 +101,7 @@ class CompletionRecords:
         reply = b""
         if isinstance(result, PutResult) and result.done:
             if result.before is not None and not request.condition:
-                result = replace(result, before=_without_values(result.before))
+                result = replace(result, before=without_values(result.before))
             reply = _encode(result)
             if not self.has_room_for(len(reply)):
                 reply = _TOO_LARGE_MARKER
@@ -142,7 +142,7 @@ def without_large_replies(sender: Sender) -> Sender:
     return replace(sender, results=tuple(results))
 
 
-def _without_values(before: GetResult) -> GetResult:
+def without_values(before: GetResult) -> GetResult:
     """Drop the values from a key's previous state. An unconditional TTL change needs only the key's existence and
     TTL."""
     collection = before.collection

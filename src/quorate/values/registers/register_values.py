@@ -34,6 +34,7 @@ from quorate.values.collections.partial_records import RecordWrite
 from quorate.values.elements.changes import (
     ALWAYS,
     DELETE,
+    GET_AND_EXPIRE,
     IF_ABSENT,
     IF_GREATER,
     IF_LESS,
@@ -50,7 +51,7 @@ from quorate.values.pages.layout import roots_of
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, sibling_of_earlier_attempt
 from quorate.values.plain.results import got
-from quorate.values.registers.completions import CompletionRecords, without_large_replies
+from quorate.values.registers.completions import CompletionRecords, without_large_replies, without_values
 from quorate.values.registers.register_types import Register, Sender
 from quorate.values.registers.registers import operations_of, prune_clock
 from quorate.values.requests import Delivery, PutRequest
@@ -330,15 +331,16 @@ class RegisterValue:
         """Change the TTL, which gives the key a new version although its value stays."""
         before, record, expiry_ms = self._read_current_value(), self.record, change.value
         assert isinstance(expiry_ms, int)
+        returned = before if change.action == GET_AND_EXPIRE else without_values(before)
         if record is None or not before.found or not _is_new_expiry_allowed(before, expiry_ms, change.conditions):
-            return PutResult(before.context, 0, (None,), False, before)
+            return PutResult(before.context, 0, (None,), False, returned)
         if has_data_elements(record.elements):
             self._write_elements((Change(change.action, EXPIRY, expiry_ms),))
         else:
             value = before.siblings[-1]
             kind = kind_of(expiry_ms, True) if expiry_ms or before.own_expiry_ms or self._rules.ttl_ms else value.kind
             self._replace_content(value.value, value.content_type, kind, expiry_ms, value.operation)
-        return PutResult(context_of(self.record, self._key_hash), 1, (1,), True, before)
+        return PutResult(context_of(self.record, self._key_hash), 1, (1,), True, returned)
 
     def _refused_result(self) -> PutResult:
         return PutResult(context_of(self.record, self._key_hash), 0, (), False, self._read_current_value())

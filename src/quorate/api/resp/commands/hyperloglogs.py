@@ -14,7 +14,8 @@ _GROUP: Final = "hyperloglog"
 
 
 async def pfadd(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await hyperloglogs.add(call, call.key(arguments[1]), arguments[2:]))
+    level = call.server.store.level()
+    return replies.integer(await hyperloglogs.add(call, call.key(arguments[1]), arguments[2:], level))
 
 
 async def pfcount(call: Call, arguments: list[bytes]) -> bytes:

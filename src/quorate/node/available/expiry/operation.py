@@ -4,6 +4,8 @@ This creates no version, so a put between the read and the write survives on eve
 entry in the vector clock) either, so any node in one of the key's regions can do it. The node holds the key's *lease*,
 a timed lock, so a move of the key, such as RENAME, either finishes first or copies the new TTL.
 
+A large record travels as the bytes that have changed (`values.crdt.edits`).
+
 A counter or collection (a key with *elements*) instead gets its TTL through a write at its coordinator.
 
 Two alternatives would not work. Putting the value again with a new expiry would overwrite concurrent puts. If each
@@ -37,10 +39,12 @@ from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, Grant
 from quorate.node.available.plain.put import ExtendedPut, too_few_replicas_failure
 from quorate.node.common.context import NodeContext
 from quorate.replica.lease_table import EXPIRE
+from quorate.values.crdt.edits import edits_between
 from quorate.values.elements.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
 from quorate.values.requests import PutRequest
+from quorate.values.versions.algebra import sync
 from quorate.values.versions.conflicts import must_be_merged, siblings_error
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.losers import without_losers
@@ -120,7 +124,7 @@ class ExpiryOperation:
             return await self._finish_unchanged(get, found)
         if not self._limit.may_write(node.pressure):
             return node.load.count_failed_put(self._limit.failure())
-        written: PutResult | Failure = await Wait(partial(self._write_record, bucket, get.placement, key, changed))
+        written: PutResult | Failure = await Wait(partial(self._write_record, get, record, changed))
         if isinstance(written, Failure):
             return written
         left_ms = confirmation_wait_ms(node, [self._limit])
@@ -132,8 +136,8 @@ class ExpiryOperation:
         do_replicas_differ = any(one in get.placement.read_replicas for one in get.tally.behind(get.digest))
         if not (get.merged and do_replicas_differ) or self._node.view.version != get.version:
             return found
-        write = partial(self._write_record, get.bucket, get.placement, get.key, decode_record(get.merged))
-        written: PutResult | Failure = await Wait(write)
+        record = decode_record(get.merged)
+        written: PutResult | Failure = await Wait(partial(self._write_record, get, record, record))
         return written if isinstance(written, Failure) else found
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
@@ -173,10 +177,10 @@ class ExpiryOperation:
         is_gone = result.outcomes == (None,)
         return ExpiryResult([]) if is_gone else _as_found(found, result)
 
-    def _write_record(
-        self, bucket: BucketView, placement: Placement, key: bytes, record: Record, reply: PutReply
-    ) -> None:
+    def _write_record(self, get: GetOperation, read: Record, record: Record, reply: PutReply) -> None:
+        """Write `record` to W replicas. It derives from `read`, which is the result of `get`."""
         node, body = self._node, encode_record(record)
+        bucket, placement, key = get.bucket, get.placement, get.key
         may_store = not node.read_only_mode.reason and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
         kept = may_store and placement.stores
         as_hint = may_store and not kept and _acts_as_fallback(node, bucket, placement, bucket.w)
@@ -188,9 +192,12 @@ class ExpiryOperation:
             reply(node.load.count_failed_put(node.peers.failure("unavailable", message, plan.unusable)))
             return
         result = PutResult(context_of(record), len(without_losers(record.siblings)))
-        new = NewRecord(bucket, placement, key, body, NO_PREVIOUS)
+        # A replica replaces its record by the edited one, which must therefore be what a merge would give.
+        is_large = len(body) > node.ports.options.whole_record_bytes_max
+        edits = edits_between(get.merged, body) if is_large and sync(read, record) == record else ()
+        new = NewRecord(bucket, placement, key, body, get.digest if edits else NO_PREVIOUS)
         operation = ExtendedPut(node, new, plan, bucket.w, self._left_ms(), result, reply)
-        operation.limits = [self._limit]
+        operation.limits, operation.edits = [self._limit], edits
         if as_hint:
             operation.start(0, NO_PREVIOUS)
             return

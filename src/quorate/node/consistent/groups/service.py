@@ -31,12 +31,14 @@ from quorate.replica.registers.messages import (
     Accept,
     Accepted,
     Drained,
+    EditedAccept,
     GroupMessage,
     Hurry,
     LeaderSynced,
     Prepare,
     Promise,
 )
+from quorate.replica.registers.record_edits import restore_records
 from quorate.replica.registers.register_store import Held
 from quorate.replica.registers.tail import Tail
 from quorate.values.registers.register_types import NO_BALLOT
@@ -80,6 +82,7 @@ class Groups:
             Prepare: self._on_prepare,
             Promise: self._on_promise,
             Accept: self._on_accept,
+            EditedAccept: self._on_edited_accept,
             Accepted: self._on_accepted,
             LeaderSynced: self._on_leader_synced,
             Hurry: self._on_hurry,
@@ -539,6 +542,10 @@ class Groups:
             self.schedule_group_check()
         else:
             self._follower.pass_on(member, message, False)
+
+    def _on_edited_accept(self, member: int, message: EditedAccept, group: Group, age_ms: float) -> None:
+        whole = restore_records(message, group.tail, self._node.storage.records)
+        self._on_accept(member, message if whole is None else whole, group, age_ms)
 
     def _on_accepted(self, member: int, message: Accepted, group: Group, age_ms: float) -> None:
         self._on_reported_term(message, message.promised, group)
