@@ -50,5 +50,8 @@ class Durability(Protocol):
     def syncs_every_write(self) -> bool:
         """True if every bucket has `durability=fsync`."""
 
+    def sync_ms(self) -> float:
+        """How long a sync of this node's disk takes at present."""
+
     def can_write_log(self) -> bool:
         """False while this node's disk has failed or is full."""

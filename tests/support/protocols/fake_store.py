@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from msgspec.structs import asdict
 
@@ -418,6 +419,9 @@ class FakeDurability:
     def count_copies(self, writes: OwnWrites, reply: Callable[[int], None]) -> None:
         reply(0)
 
+    def sync_ms(self) -> float:
+        return 0.0
+
     def cancel_count(self, writes: OwnWrites) -> None:
         pass
 
@@ -454,6 +458,7 @@ class FakeStore:
         self.clock = clock
         self.admin = self
         self.durability = FakeDurability(self)
+        self.refusals = Mock(has_refused_before=lambda request, attempt: False)
         self.gate = SimpleNamespace(refusal_by_name=lambda request, checks_quota: None, table_buckets=dict)
         self.quotas = SimpleNamespace(
             full={}, evictions=Counter(), refusals=Counter(), database_bytes=None, begin_move=lambda *keys: lambda: None

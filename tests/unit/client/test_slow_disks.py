@@ -1,9 +1,12 @@
 """The client's retry policy against real nodes in virtual time: it waits for slow disks, but not for a silent node."""
 
+import json
+
 import pytest
 from msgspec.structs import replace
 
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.client.policy.housekeeping import learn_ring
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import put_command
@@ -79,6 +82,21 @@ def test_only_the_first_put_gives_up_an_attempt_while_all_disks_are_slow(monkeyp
     assert first_limit_ms() == 1_000
     cluster.world.run(11_000)
     assert first_limit_ms() <= 500
+
+
+@pytest.mark.parametrize(("sync_ms", "limit_ms"), [(10, 125), (300, 1_000)])
+def test_a_new_client_learns_of_slow_disks_with_the_ring(sync_ms: int, limit_ms: int, monkeypatch) -> None:
+    cluster = SlowSyncs("siblings")
+    monkeypatch.setattr(slow_syncs, "SYNC_MS", sync_ms)
+    cluster.client(1).call("SET", "b:other", "v")
+    ring = json.loads(cluster.client(1).call("KV.RING"))
+    for member in ring["members"]:
+        member["client_address"] = f"127.0.0.1:{member['number']}"
+    router: Router[Node] = Router(Node)
+    steps = learn_ring(router, ["127.0.0.1:1"], [])
+    next(steps)
+    steps.send(json.dumps(ring).encode())
+    assert Operation(router, RetryBudget(), sample_put(), b"b", 1_000, 0).next(0)[1] == limit_ms
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])

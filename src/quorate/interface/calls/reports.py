@@ -65,6 +65,8 @@ class RingReply(StagedRing, Admin, frozen=True, kw_only=True):
     """The replica groups of `conflicts=none` buckets, each with its leader first."""
     database_pins: dict[str, int] | UnsetType = UNSET
     defaults: ShownProperties | UnsetType = UNSET
+    has_slow_disk: bool | UnsetType = UNSET
+    """Set while the node's syncs take so long that a client should not give up an attempt at a write early."""
 
 
 class ShowRing(AdminCall[RingReply]):

@@ -59,5 +59,9 @@ class DurabilityService(Component):
     def syncs_every_write(self) -> bool:
         return self._view.all_synced
 
+    def sync_ms(self) -> float:
+        timer = self._storage.sync_timer
+        return max(timer.mean_ms, timer.last_ms, timer.waiting_ms)
+
     def can_write_log(self) -> bool:
         return not self._read_only_mode.reason

@@ -21,6 +21,8 @@ from quorate.interface.calls.need import Need
 from quorate.interface.calls.reports import RingReply, ShowNewerRing, ShowRing
 from quorate.interface.reports.buckets import show_properties
 
+_SLOW_SYNC_MS = 80
+"""A write may wait for two syncs, and a Python client gives its first attempt 125 ms."""
 _UNORDERED = b"UNORDERED"
 _CLUSTER_OPTIONS: dict[bytes, Convert] = {_UNORDERED: flag, b"TIMEOUT": parse_time_limit}
 
@@ -61,6 +63,7 @@ def _describe_ring(caller: Caller) -> RingReply:
         groups=caller.session.server.topology.groups_by_leader() or UNSET,
         database_pins={name: pin for name, pin in pins.items() if pin is not None and pin != defaults.pin} or UNSET,
         defaults=show_properties(defaults, defaults) if affects_routing else UNSET,
+        has_slow_disk=store.durability.sync_ms() >= _SLOW_SYNC_MS or UNSET,
     )
 
 
