@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+from unittest.mock import ANY, Mock
 
 import pytest
 
@@ -158,3 +159,24 @@ def test_a_running_request_counts_until_it_ends_although_its_client_has_left():
 def test_a_costly_dynamodb_operation_counts_as_many_requests(operation, body_bytes):
     assert count_requests(f"DynamoDB_20120810.{operation}", body_bytes) > 10
     assert count_requests("DynamoDB_20120810.GetItem", 3_000) == 1
+
+
+@pytest.mark.parametrize("cause", ["queue", "memory"])
+def test_a_node_remembers_the_dynamodb_attempts_that_it_refuses_before_they_run(cause):
+    body = b"{}" if cause == "queue" else bytes(100_000)
+    head = DYNAMODB_HEAD.replace("DescribeLimits", "UpdateItem") + "amz-sdk-invocation-id: x\r\n"
+    head += f"amz-sdk-request: attempt=2\r\nContent-Length: {len(body)}\r\n\r\n"
+
+    async def story(http):
+        if cause == "queue":
+            fill(http)
+        else:
+            http.server.memory = Mock(hold=lambda connection, size: not size)
+        reader, _ = await http.raw(head.encode() + body)
+        if cause == "queue":
+            await http.until(http.server.queue.is_full)
+            http.pass_time(COMMAND_WAIT_MS_MAX / 1000)
+        assert (await reader.readline()).split()[1] in (b"400", b"503")
+        http.store.refusals.note.assert_called_once_with(ANY, 2)
+
+    run(story)

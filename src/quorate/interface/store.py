@@ -32,6 +32,7 @@ from quorate.interface.merged_backups import Source
 from quorate.interface.multi_puts import MultiPuts as MultiPuts  # noqa: PLC0414
 from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
 from quorate.interface.quotas import QuotaState
+from quorate.interface.refusals import Refusals
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
 from quorate.interface.reports.buckets import EpochIds, ShownProperties
 from quorate.interface.reports.reply import Admin as Admin  # noqa: PLC0414
@@ -389,6 +390,9 @@ class Store(KeyStore, ClusterMember, Protocol):
 
     @property
     def durability(self) -> Durability: ...
+
+    @property
+    def refusals(self) -> Refusals: ...
 
     @property
     def indexes(self) -> Indexes: ...

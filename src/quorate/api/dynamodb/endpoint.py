@@ -81,7 +81,7 @@ class Endpoint:
         self._catalog = Catalog(server.store)
         upkeep = TableUpkeep(server.store, server.database, self._catalog)
         self.keep_up, self.upkeep_progress = upkeep.round, upkeep.progress
-        self._retries = RetryDeduplicator()
+        self._retries = RetryDeduplicator(server.store.refusals)
         self._users: Mapping[str, User] | None = None
         self._cluster_secrets: list[ClusterSecret] = []
         self._access_keys: dict[str, tuple[str, bytes, str]] = {}
@@ -113,13 +113,17 @@ class Endpoint:
         """Return the status and body of the reply. This is a separate function so that the request and the reply's
         document are freed before the body is sent."""
         connection, headers = call.connection, call.request.headers
-        body = await read_body(call, REQUEST_BYTES_MAX, may_be_compressed=True)
-        caller = caller._replace(login=call.login)
-        self._verify_signature(connection, caller, call.request.raw_path, headers, body)
-        if "Content-Encoding" in headers:
-            await http.await_callback(steps.run, self._server.database.long_steps.wait())
-            body = decompress_body(headers["Content-Encoding"], body)
-            call.hold(len(body))
+        try:
+            body = await read_body(call, REQUEST_BYTES_MAX, may_be_compressed=True)
+            caller = caller._replace(login=call.login)
+            self._verify_signature(connection, caller, call.request.raw_path, headers, body)
+            if "Content-Encoding" in headers:
+                await http.await_callback(steps.run, self._server.database.long_steps.wait())
+                body = decompress_body(headers["Content-Encoding"], body)
+                call.hold(len(body))
+        except Problem:
+            self._retries.note_refusal(caller.login.account.name, headers)
+            raise
         reply: Reply = await http.await_callback(
             steps.run, self._run_request(connection, caller, headers, body, call.request_id)
         )
@@ -199,7 +203,10 @@ class Endpoint:
 
         start = partial(self._retries.run_once, login.account.name, headers, body, run)
         requests = count_requests(headers["X-Amz-Target"], len(body))
-        return start() if connection.turn.try_begin(requests) else _run_in_turn(connection, session, requests, start)
+        if connection.turn.try_begin(requests):
+            return start()
+        on_refused = partial(self._retries.note_refusal, login.account.name, headers)
+        return _run_in_turn(connection, session, requests, start, on_refused)
 
     def _encode_and_reserve(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
         """Encode a reply, release the request's memory, and reserve memory for the reply.
@@ -278,10 +285,15 @@ def _reply_for_error(error: TableError | Problem) -> Reply:
 
 
 async def _run_in_turn(
-    connection: HttpConnection, session: ClientSession, weight: int, start: Callable[[], Operation[Reply]]
+    connection: HttpConnection,
+    session: ClientSession,
+    weight: int,
+    start: Callable[[], Operation[Reply]],
+    on_refused: Callable[[], None],
 ) -> Reply:
     failure = await steps.Wait[Failure | None](partial(connection.turn.wait, weight, 0))
     if failure is not None:
+        on_refused()
         return error_reply(TableError("ThrottlingException", failure.message))
     session.renew_rights()
     return await start()

@@ -3,6 +3,8 @@
 AWS's clients repeat a request after a 500 or a lost reply, always with the same invocation id. A node caches
 the replies to recent writes, and answers a later attempt from that cache. Updates that must not run twice also store
 completion records, which all nodes see (`data.tables.completions`).
+
+A node also remembers the attempts that it has refused. A retry whose earlier attempts were all refused needs no record.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from xxhash import xxh3_128_digest
@@ -21,6 +24,7 @@ from quorate.base.limits import MIB
 from quorate.data.session import Operation
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.storage import encode
+from quorate.interface.refusals import Refusals
 
 KEPT_BYTES_MAX: Final = 16 * MIB
 """The memory limit for the replies that are cached for retries."""
@@ -62,6 +66,15 @@ def _attempt_number(headers: Mapping[str, str]) -> int | None:
     return int(retries[1]) + 1 if retries else None
 
 
+def _name_of_write(user: str, headers: Mapping[str, str]) -> bytes:
+    """Return what all attempts at a write share, apart from the body. It is empty for a read, and without an id."""
+    target = headers["X-Amz-Target"]
+    if target.rpartition(".")[2] not in _WRITE_OPERATIONS:
+        return b""
+    invocation = headers.get("amz-sdk-invocation-id") or headers.get("aws-sdk-invocation-id")
+    return ascii((user, target, invocation)).encode() if invocation else b""
+
+
 class _LatestAttempt:
     """The latest attempt at one request: its number, its reply, and the retries that wait for that reply."""
 
@@ -70,14 +83,14 @@ class _LatestAttempt:
     def __init__(self, number: int) -> None:
         self.number = number
         self.reply: Reply | None = None
-        """The reply to give to later attempts. If it is still None when this attempt has ended, no attempt so far has
-        written anything."""
+        """The reply to give to later attempts."""
         self.size = _ENTRY_BYTES
         self.waiting: list[Callable[[Reply], None]] = []
 
 
 class RetryDeduplicator:
-    def __init__(self) -> None:
+    def __init__(self, refusals: Refusals) -> None:
+        self._refusals = refusals
         self._running_requests: dict[bytes, _LatestAttempt] = {}
         self._finished_requests: OrderedDict[bytes, _LatestAttempt] = OrderedDict()
         self._bytes = 0
@@ -86,29 +99,51 @@ class RetryDeduplicator:
         self, user: str, headers: Mapping[str, str], body: bytes, run: Callable[[Attempt | None], Operation[Reply]]
     ) -> Operation[Reply]:
         """Return the reply of an earlier attempt at this request, or else call `run`, which must not raise."""
-        target = headers["X-Amz-Target"]
-        if target.rpartition(".")[2] not in _WRITE_OPERATIONS:
+        name = _name_of_write(user, headers)
+        if not name:
             return run(None)
-        invocation = headers.get("amz-sdk-invocation-id") or headers.get("aws-sdk-invocation-id")
-        if not invocation:
-            return run(None)
-        key = xxh3_128_digest(ascii((user, target, invocation)).encode() + xxh3_128_digest(body))
-        return self._write_once(key, target, _attempt_number(headers), run)
+        return self._write_once(name, headers["X-Amz-Target"], body, _attempt_number(headers), run)
+
+    def note_refusal(self, user: str, headers: Mapping[str, str]) -> None:
+        """Record an attempt that is refused before `run_once`, perhaps before its body has arrived."""
+        if name := _name_of_write(user, headers):
+            self._refusals.note(xxh3_128_digest(name), _attempt_number(headers) or 0)
 
     async def _write_once(
-        self, key: bytes, target: str, number: int | None, run: Callable[[Attempt | None], Operation[Reply]]
+        self,
+        name: bytes,
+        target: str,
+        body: bytes,
+        number: int | None,
+        run: Callable[[Attempt | None], Operation[Reply]],
     ) -> Reply:
+        key, request = xxh3_128_digest(name + xxh3_128_digest(body)), xxh3_128_digest(name)
+        attempt = Attempt(key[:_ID_BYTES].hex(), is_retry=False, is_numbered=number is not None)
+        if number is not None and number > 1:
+            attempt.is_retry = not self._refusals.has_refused_before(request, number)
+            attempt.follows_refusals = partial(self._refusals.were_refused_before, request, number)
+        else:
+            self._refusals.forget(request)  # Some clients reuse their invocation ids.
         earlier = self._running_requests.get(key) or self._finished_requests.get(key)
-        attempts_seen = 0 if earlier is None else earlier.number
-        entry = _LatestAttempt(attempts_seen + 1 if number is None else number)
-        attempt = Attempt(key[:_ID_BYTES].hex(), is_retry=entry.number > 1, is_numbered=number is not None)
-        if earlier is not None:
-            if entry.number <= 1 and earlier.number <= 1:
-                return await run(attempt)  # Both requests are first attempts, so this client reuses its invocation ids.
-            if earlier.reply is not None or key in self._running_requests:
-                return earlier.reply or await steps.Wait[Reply](earlier.waiting.append)
-            attempt.is_retry = entry.number != earlier.number + 1
-            self._bytes -= self._finished_requests.pop(key).size
+        if earlier is None:
+            reply = await self._run_and_cache(key, target, _LatestAttempt(number or 1), attempt, run)
+        elif number is not None and number <= 1 and earlier.number <= 1:
+            reply = await run(attempt)  # Both requests are first attempts, so this client reuses its invocation ids.
+        else:
+            reply = earlier.reply or await steps.Wait[Reply](earlier.waiting.append)
+        # An operation on a table takes several steps, so it may be partly done after any error.
+        if reply.error in _TEMPORARY_ERRORS and not target.endswith("Table"):
+            self._refusals.note(request, number or 0)
+        return reply
+
+    async def _run_and_cache(
+        self,
+        key: bytes,
+        target: str,
+        entry: _LatestAttempt,
+        attempt: Attempt,
+        run: Callable[[Attempt | None], Operation[Reply]],
+    ) -> Reply:
         self._running_requests[key] = entry
         reply = await run(attempt)
         del self._running_requests[key]
@@ -117,10 +152,6 @@ class RetryDeduplicator:
         if is_in_doubt or (reply.status == 200 and type(reply.document) is not ReadResult):
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
-            self._store_reply(key, entry)
-        # Record that this attempt wrote nothing. Operations on a table are excluded: they take several steps, so they
-        # may be partly done after any error.
-        elif reply.error in _TEMPORARY_ERRORS and not attempt.is_retry and not target.endswith("Table"):
             self._store_reply(key, entry)
         while entry.waiting:
             entry.waiting.pop()(reply)

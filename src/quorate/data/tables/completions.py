@@ -6,7 +6,7 @@ minutes. The latest few are kept until the item has had no such update for a day
 them early.
 
 That key has a bounded size, so a busy item evicts records early. A retry that finds no record is applied only if none
-was evicted in the last ten minutes. Otherwise its outcome is unknown.
+was evicted in the last ten minutes, or if all earlier attempts were refused. Otherwise its outcome is unknown.
 
 Rejected: a separate key for each request, which would leave a tombstone for a day. Also rejected: storing the records
 inside the item, where a put would erase them.
@@ -19,7 +19,7 @@ id. That token stops only the retries of the same request.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -70,6 +70,8 @@ class Attempt(msgspec.Struct):
     """True if the write stores a completion record when it commits. `update_once` sets this."""
     is_numbered: bool = True
     """False if the client sends the same headers with each attempt."""
+    follows_refusals: Callable[[], Awaitable[bool]] | None = None
+    """Asks the cluster whether all earlier attempts were refused. None for a first attempt."""
 
     @property
     def may_be_retry(self) -> bool:
@@ -120,6 +122,9 @@ async def update_once(
     `reply_of` may run several times."""
     guard, attempt.has_completion = _UpdateOnceGuard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
+    if guard.outcome is _OUTCOME_FORGOTTEN and attempt.follows_refusals and await attempt.follows_refusals():
+        attempt.is_retry = False
+        await writes.write_guarded(session, catalog, write, guard)
     return raise_if_failure(guard.outcome)
 
 

@@ -118,7 +118,9 @@ class TablePorts:
             return None
         if number not in self._servers:
             database = Database(machine.node, machine.node.ports.clock, process, self._rng.random)
-            self._servers[number] = Server(machine.node, database, Catalog(machine.node), RetryDeduplicator())
+            self._servers[number] = Server(
+                machine.node, database, Catalog(machine.node), RetryDeduplicator(machine.node.refusals)
+            )
             machine.front_ends.append(self._servers[number])
         self._request_count += 1
         server, request = self._servers[number], self._request_count

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
 
 import pytest
 
@@ -33,7 +32,7 @@ class Client:
 
     def __init__(self, cluster: TableCluster, update: Document | None = None, sdk: str = "most") -> None:
         self.headers = HEADERS_BY_SDK[sdk]
-        self.cluster, self.retries_by_node = cluster, defaultdict[int, RetryDeduplicator](RetryDeduplicator)
+        self.cluster, self.retries_by_node = cluster, dict[int, RetryDeduplicator]()
         self.update_parameters = update or {
             "UpdateExpression": "ADD n :n",
             "ReturnValues": "UPDATED_NEW",
@@ -42,11 +41,18 @@ class Client:
         self.gave_up = lambda: False
         cluster.create()
 
-    def send(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> list[service.Reply]:
-        target, (database, catalog) = "DynamoDB_20120810.UpdateItem", self.cluster.parts(node)
-        headers = {"X-Amz-Target": target}
+    def retries_at(self, node: int) -> RetryDeduplicator:
+        return self.retries_by_node.setdefault(node, RetryDeduplicator(self.cluster.nodes[node].refusals))
+
+    def headers_of(self, invocation: str, attempt: int) -> dict[str, str]:
+        headers = {"X-Amz-Target": "DynamoDB_20120810.UpdateItem"}
         for name, template in self.headers.items():
             headers[name] = template.format(id=invocation, attempt=attempt, retries=attempt - 1)
+        return headers
+
+    def send(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> list[service.Reply]:
+        headers, (database, catalog) = self.headers_of(invocation, attempt), self.cluster.parts(node)
+        target = headers["X-Amz-Target"]
         body = json.dumps({"TableName": TABLE, "Key": item(pk=key), **self.update_parameters}).encode()
 
         def run(attempt: completions.Attempt | None) -> Operation[service.Reply]:
@@ -55,7 +61,7 @@ class Client:
             return service.respond(Call(session, catalog, attempt=attempt), target, body)
 
         replies: list[service.Reply] = []
-        steps.run(self.retries_by_node[node].run_once(user, headers, body, run), replies.append)
+        steps.run(self.retries_at(node).run_once(user, headers, body, run), replies.append)
         return replies
 
     def reply(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> service.Reply:
@@ -153,6 +159,22 @@ def test_a_retry_is_refused_if_its_completion_record_may_be_lost(
         client.ask(invocation, 1)
     assert [client.ask(*request) for request in [("a", 2), ("e", 2), ("overtaken", 1)]] == [500, 200, 200]
     assert client.count() == 7
+
+
+@pytest.mark.parametrize(
+    ("refusing_nodes", "status"), [([1, 1], 200), ([2, 3], 200), ([1, 2], 200), ([None, 1], 500), ([2, None], 500)]
+)
+def test_a_retry_at_a_busy_item_is_applied_once_if_any_nodes_refused_all_earlier_attempts(
+    refusing_nodes, status, monkeypatch
+) -> None:
+    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 0)
+    client = Client(TableCluster())
+    client.ask("earlier", 1)
+    for attempt, node in enumerate(refusing_nodes, start=1):
+        if node:
+            client.retries_at(node).note_refusal("", client.headers_of("x", attempt))
+    assert [client.ask("x", 3), client.ask("x", 4, node=2)] == [status, 500]
+    assert client.count() == 1 + (status == 200)
 
 
 def test_a_retry_is_applied_if_the_same_node_refused_the_earlier_attempts(
@@ -259,7 +281,7 @@ def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCl
         def run(attempt):
             return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
 
-        steps.run(RetryDeduplicator().run_once("", headers, body, run), replies.append)
+        steps.run(RetryDeduplicator(cluster.nodes[node].refusals).run_once("", headers, body, run), replies.append)
         cluster.until(lambda: replies)
         return replies[0].status
 

@@ -202,6 +202,21 @@ class UsesAsk(PeerMessage, frozen=True, tag=166):
     replies = (UsesReply,)
 
 
+class RefusalsReply(PeerReply, frozen=True, tag=197):
+    """The attempts that the sender has refused, as one bit for each."""
+
+    attempts: Count
+
+
+class RefusalsAsk(PeerMessage, frozen=True, tag=196):
+    """Asks which attempts at a request the receiver has refused (`node.common.requests.refusals`). Since level 16."""
+
+    id: Count
+    request: Annotated[bytes, Meta(max_length=16)]
+
+    replies = (RefusalsReply,)
+
+
 class ClockAsk(PeerMessage, frozen=True, tag=63):
     """Reports the sender's system clock, and asks for a `ClockReading`."""
 
