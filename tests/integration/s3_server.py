@@ -5,17 +5,14 @@ from __future__ import annotations
 import json
 import subprocess
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import boto3
-import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.support.processes.cluster import ENVIRONMENT
 from tests.support.processes.free_ports import free_ports
 from tests.support.processes.settled import eventually
 
@@ -27,8 +24,9 @@ _SERVICES = ("master", "volume", "filer", "s3")
 class S3Server:
     """A local S3 server. Call `start`, and `kill` at the end. It keeps its objects in `path` over restarts."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, checks_credentials: bool = True) -> None:
         self._path = path
+        self._checks_credentials = checks_credentials
         self._ports = free_ports(2 * len(_SERVICES))
         endpoint = f"http://127.0.0.1:{self._ports[-2]}"
         self.environment = {
@@ -50,7 +48,8 @@ class S3Server:
         names = [f"{service}.port{kind}" for service in _SERVICES for kind in ("", ".grpc")]
         command = [
             *("weed", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"),
-            *("-s3", "-s3.config=users.json", "-s3.port.iceberg=0", "-volume.max=100", "-volume.minFreeSpace=100MiB"),
+            "-s3.config=users.json" if self._checks_credentials else "-s3.iam=false",
+            *("-s3", "-s3.port.iceberg=0", "-volume.max=100", "-volume.minFreeSpace=100MiB"),
             *(f"-{service}.localSocket={self._sockets.name}/{service}" for service in ("filer", "s3")),
             *(f"-{name}={port}" for name, port in zip(names, self._ports, strict=True)),
         ]
@@ -61,7 +60,7 @@ class S3Server:
     def _is_serving(self) -> bool:
         assert self._process.poll() is None, (self._path / "server.log").read_text()
         try:
-            if not self.client.list_buckets()["Buckets"]:
+            with suppress(self.client.exceptions.BucketAlreadyExists, self.client.exceptions.BucketAlreadyOwnedByYou):
                 self.client.create_bucket(Bucket=BUCKET)
             self.client.put_object(Bucket=BUCKET, Key="ready", Body=bytes(10_000))
         except (BotoCoreError, ClientError):
@@ -72,19 +71,3 @@ class S3Server:
         self._process.kill()
         self._process.wait()
         self._sockets.cleanup()
-
-
-@contextmanager
-def only_server(path: Path) -> Iterator[S3Server]:
-    """Run a server. Nodes and commands that start in this block know no other."""
-    server = S3Server(path)
-    with pytest.MonkeyPatch.context() as patch:
-        for name in [name for name in ENVIRONMENT if name.startswith("AWS_")]:
-            patch.delitem(ENVIRONMENT, name)
-        for name, value in server.environment.items():
-            patch.setitem(ENVIRONMENT, name, value)
-        try:
-            server.start()
-            yield server
-        finally:
-            server.kill()

@@ -21,7 +21,8 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from redis import Redis, RedisError
 
-from tests.integration.s3_server import BUCKET, only_server
+from tests.integration.cloud_servers import only_server
+from tests.integration.s3_server import BUCKET, S3Server
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
 from tests.support.processes.cluster import free_base_port, run_cli
 from tests.support.processes.hosts import ServiceHost, running_hosts
@@ -174,7 +175,8 @@ def test_ten_seconds_survive_a_kill_a_replacement_an_outage_and_the_loss_of_all_
         hold(after_s)
         seconds[event] = int(time.time())
 
-    with only_server(tmp_path) as s3:
+    s3 = S3Server(tmp_path)
+    with only_server(s3):
         with running_hosts(tmp_path, [2, 2, 2]) as (first, second, third):
             eventually("all workers have joined", lambda: len(first.names("members")) == 6)
             clients = Clients(first)
