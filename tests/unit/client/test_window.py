@@ -37,7 +37,7 @@ def admitted(callers):
     return sum(one.reason == "" for one in callers)
 
 
-@pytest.mark.parametrize(("size", "count"), [(MIB, 4), (3 * MIB, 2), (2 * WINDOW_BYTES, 1)])
+@pytest.mark.parametrize(("size", "count"), [(MIB // 2, 4), (MIB, 2), (2 * WINDOW_BYTES, 1)])
 def test_calls_wait_for_as_long_as_the_cluster_answers_those_ahead(size, count):
     window, value = ByteWindow(), bytes(size)
     callers = [Caller(window, put(value)) for _ in range(100)]
@@ -79,7 +79,7 @@ def test_reads_are_limited_only_while_replies_are_large():
     window, get = ByteWindow(), get_command(b"b", "k", None)
     window.note_arrival(MIB)
     callers = [Caller(window, get) for _ in range(40)]
-    assert admitted(callers) == 4
+    assert admitted(callers) == 2
     for caller in callers:
         caller.end(window, [b"context", [[b"small"]]], 0)
     assert not window.is_large(get)

@@ -22,12 +22,14 @@ from quorate.base.errors import OutcomeUnknown, QuorateError, Unavailable
 from quorate.base.limits import BYTES_PER_MS_MIN, CALLS_WAITING_MAX, MIB
 from quorate.client.wire.protocol import LARGE_BYTES, Command, Reply, Safety
 
-WINDOW_BYTES: Final = 4 * MIB
+WINDOW_BYTES: Final = 2 * MIB
 """Calls are admitted while fewer bytes are in flight, so a larger call runs too."""
 _STALLED_LIMITS: Final = 2
 """A waiting call fails once the cluster has answered no large call for this many of its time limits."""
 _ESTIMATE_DECAY: Final = 7 / 8
-_RESTARTS_MAX: Final = 3
+_RESTARTS_MAX: Final = 8
+_FLOOD_LIMITS: Final = 3
+"""For this many time limits after a flood of reads, the nodes may still be busy with it."""
 _OUTWAITED_FACTOR: Final = 1.25
 CLOSED: Final = "the client was closed"
 FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are already waiting"
@@ -132,7 +134,7 @@ class ByteWindow:
             return False
         if self.reply_bytes > 2 * (0 if place is None else place.reply_bytes):
             self._flooded_ms = now_ms
-        elif place is None or place.since_ms > self._flooded_ms + place.limit_ms:
+        elif place is None or place.since_ms > self._flooded_ms + _FLOOD_LIMITS * place.limit_ms:
             return False
         command.restart_count += 1
         if place is not None:
