@@ -81,7 +81,7 @@ def test_a_console_user_can_find_and_open_one_key_among_many_with_only_the_keybo
 
 
 def test_a_search_finds_every_reading_of_its_text(page: Page, client: Any) -> None:
-    keys = ("a?b=1", "a[0].x", "axb", "a\\b", "odd:a", "z*")
+    keys = ("a?b=1", "a[0].x", "a\\b", "axb", "odd:a", "z*")
     client.mset({f"odd:{key}": "1" for key in keys})
     page.open("data/odd")
     search_keys(page, "a[", "a[0].x")

@@ -110,6 +110,7 @@ async function watch() {
   if ((entry.type === "none") !== (seen.type === "none")) {
     say(byId("entry-result"), "");
     draw(own, entry);
+    refresh();
   } else if (entry.type !== "none") {
     own.latest = entry;
     byId("entry").querySelector("#entry-ttl").textContent = expiryText(entry);
