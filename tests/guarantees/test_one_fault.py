@@ -1,12 +1,14 @@
 """One faulty host changes no answer, and a side of a real partition still serves."""
 
+import random
+
 import pytest
 from msgspec.structs import replace
 
 from quorate.dynamo.quorum.messages import HintedRead, Read, Write, WriteReply
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import ForwardPut
-from tests.support.clusters.small_cluster import no_messages
+from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import freeze, pause, start
 from tests.support.protocols.cluster_client import session_of
 from tests.support.scenarios.planted_bugs import caught
@@ -316,3 +318,26 @@ def test_a_replica_that_is_catching_up_waits_for_the_only_other_one_that_it_reac
     cluster.world.run(slow_ms)
     cluster.release_held()
     assert client.reply() == b"new"
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("seed", [19, 29, 162, 191])
+def test_racing_dels_count_a_key_at_most_once_while_its_first_replica_is_silent(seed):
+    rng = random.Random(seed)
+    cluster = five_nodes(rng.choice(ALWAYS_WRITABLE))
+    silent, *others = cluster.replicas
+    run(cluster, silent, rng.choice(["SET b:k v", "SADD b:k m"]))
+    cluster.world.run(10)
+    cluster.talking.remove(silent)
+    pause(cluster, [silent], 60_000)
+    cluster.holds = messages_of(Write)
+    clients = []
+    for _ in range(rng.randint(2, 6)):
+        clients.append(session_of(cluster, rng.choice([*others, *cluster.others])))
+        clients[-1].send(rng.choice(["DEL b:k"] * 3 + ["DEL b:k b:absent"]))
+        cluster.world.run(rng.choice([0, 0, 1, 100]))
+    cluster.world.run(rng.choice([0, 150, 170, 260]))
+    rng.shuffle(cluster.held_back)
+    cluster.release_held()
+    assert [client.reply() for client in clients].count(1) <= 1
+    assert run(cluster, others[0], "EXISTS b:k") == 0

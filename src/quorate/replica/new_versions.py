@@ -68,7 +68,13 @@ from quorate.values.versions.contexts import (
     time_of,
     without_unseen_rounds,
 )
-from quorate.values.versions.ended_entries import hash_of_dot, hash_of_operation, retry_time_entry, shared_time_entry
+from quorate.values.versions.ended_entries import (
+    hash_of_dot,
+    hash_of_operation,
+    nothing_deleted_entry,
+    retry_time_entry,
+    shared_time_entry,
+)
 from quorate.values.versions.losers import is_loser, without_losers
 from quorate.values.versions.shared_times import (
     has_shared_time,
@@ -358,7 +364,8 @@ class NodeVersions:
         here = sent if record is None else record
         kept = unseen_elements(sent.elements, {})
         if own.operation in told.ended or lists_as_ended(here, own.operation):
-            raise CallerError(_VALUE_REPLACED_TEXT)
+            has_rival = nothing_deleted_entry(own.operation) in told.ended
+            raise CodedError(_VALUE_REPLACED_TEXT, Code.TAKEN_BY_ANOTHER if has_rival else None)
         seen = join_contexts(context_of(sent, name), told)
         if record is None or not includes_own_writes(marker, record.clock, seen.clock):
             marker = 0

@@ -110,20 +110,22 @@ def conflict_report(
     if flags & FLAG_KEEPS_ELEMENTS:
         merged = Record(clock_excluding(merged.elements, merged.clock), merged.siblings)
     put = own.siblings[0]
+    if _has_rival_delete(own, held):
+        return replace(context_of(merged), ended=(put.operation, nothing_deleted_entry(put.operation))), b""
     is_overtaken = covers(held.clock, *put.dot)
     elements_follow = is_overtaken and known_before is not None and descends(own.clock, known_before)
     others = context_to_replace(put, merged, last_write_wins, elements_follow)
     if others is None:
         return None
-    is_built_on = has_data_elements(merged.elements) and _may_be_built_on(put, held, last_write_wins)
-    if is_built_on or _has_rival_delete(own, held):
+    if has_data_elements(merged.elements) and _may_be_built_on(put, held, last_write_wins):
         # Report the put's own operation id (even 0) as ended, so that its coordinator skips the second round.
         others = replace(others, ended=latest_of((*others.ended, put.operation)))
     return others, b""
 
 
 def _has_rival_delete(own: Record, held: Record) -> bool:
-    """True if `own` is a repeated DEL that has found its key, and `held` has another delete, which may have too."""
+    """True if `own` is a repeated DEL that has found its key, and `held` has another delete, which may have too.
+    Its coordinator then skips the second round, and the DEL does not count the key."""
     put = own.siblings[0]
     if put.kind != TOMBSTONE or not is_forward_id(put.operation) or nothing_deleted_entry(put.operation) in put.ended:
         return False

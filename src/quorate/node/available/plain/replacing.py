@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from quorate.base.admission.limit import Limit
 from quorate.base.errors import PeerError
-from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
+from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
@@ -123,7 +123,8 @@ def begin_second_round(
 ) -> None:
     def or_unknown(result: PutResult | Failure) -> None:
         if isinstance(result, Failure) and result.kind != "unknown":
-            result = result.after("the write is stored, but may not have replaced the older values")
+            unknown = result.after("the write is stored, but may not have replaced the older values")
+            result = replace(unknown, code=result.code) if result.code is Code.TAKEN_BY_ANOTHER else unknown
         reply(result)
 
     partition, name, own_key = split_storage_key(key)

@@ -18,7 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.admission.limit import CLIENT, EXPIRED
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
@@ -77,6 +77,7 @@ class RepeatAfterSilence(RepeatById):
         self._is_repeating = False
         self._repeats = 0
         self._repeat_in_doubt: Failure | None = None
+        self._has_met_rival = False
         put.request = self._request
         put.reply = self._on_first_result
 
@@ -129,10 +130,13 @@ class RepeatAfterSilence(RepeatById):
     def _on_repeat_result(self, target: int, result: PutResult | Failure) -> None:
         self._is_repeating = False
         if isinstance(result, PutResult):
+            if self._has_met_rival:  # The other DEL may have counted the key, and its tombstone may be gone by now.
+                result = replace(result, outcomes=(0,))
             self._answer(self._first_result if isinstance(self._first_result, PutResult) else result)
             return
         if result.kind == "unknown":
             self._repeat_in_doubt = result
+            self._has_met_rival = self._has_met_rival or result.code is Code.TAKEN_BY_ANOTHER
         if self._first_result == EXPIRED and self._limit.extend(self._node.pressure, _SLOW_TARGET_LIMIT_MS):
             # The target was only slow, and has dropped the write because of the repeat. Let the suspicions pass.
             self._is_repeating = True
@@ -194,11 +198,13 @@ def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Rec
         return False
     entry = nothing_deleted_entry(request.forward_id)
     has_note = any(entry in one.ended for one in record.siblings)
-    if has_ended(record, request.forward_id) or node.storage.recent.was_replaced(key, record, request):
+    is_ended = has_ended(record, request.forward_id)
+    if not is_ended and yields_to(request.shared_time, latest_shared_time(record)):
+        return False  # A delete that yields removes nothing, and another delete may count the value.
+    if is_ended or node.storage.recent.was_replaced(key, record, request):
         return not has_note  # The repeat deletes nothing, so the value of that later write does not count.
     if result_of(record, key, node.ports.clock.wall_ms(), False).found:
-        # A delete that yields removes nothing, and another delete may count the value.
-        return not yields_to(request.shared_time, latest_shared_time(record))
+        return True
     # A concurrent delete may have been reported as the one that found the key.
     has_rival = any(one.kind == TOMBSTONE and one.operation != request.forward_id for one in record.siblings)
     return has_seen_operation(record, request.forward_id) and not (has_note or has_rival)
