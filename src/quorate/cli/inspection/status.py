@@ -94,7 +94,8 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
         undos, echoed = fetch_undos(link), fetch_echoed_options(link)
     if away := [one for one in status.members if not one.report.has_answered]:
         other_sides = ask_other_sides(cluster, status.cluster_id, away, ShowStatus())
-        status = status.amended(network=join_sides(status, other_sides).network)
+        joined = join_sides(status, other_sides)
+        status = status.amended(network=joined.network, awaited=joined.awaited)
     if as_json:
         show_json(status, transfers=transfers, staleness=staleness, undo=undos, echoed_options=echoed)
     else:

@@ -48,6 +48,9 @@ def join_sides(
     """Complete `status` with the reports that nodes on the other sides of a partition have collected."""
     found = {one.name: one for side in [*other_sides, status] for one in side.members if one.report.has_answered}
     joined = replace(status, members=[replace(one, report=found.get(one.name, one).report) for one in status.members])
+    elsewhere = found.keys() - {one.name for one in status.members if one.report.has_answered}
+    if status.awaited and not elsewhere.isdisjoint(status.awaited.members):
+        joined = replace(joined, awaited=None)  # Its remedy would remove a node that runs on another side.
     return replace(joined, network=describe_network(joined, joined.network.quorums, stopped))
 
 

@@ -51,6 +51,14 @@ def test_a_partition_is_claimed_only_with_reports_from_both_sides():
     assert [side["nodes"] for side in both["network"]["sides"]] == [FIVE[:3], FIVE[3:]]
 
 
+@pytest.mark.parametrize(("awaited", "is_advised"), [(["n4"], True), (["n5"], False), (["n4", "n5"], False)])
+def test_no_removal_is_advised_for_a_node_that_answers_on_another_side(awaited, is_advised):
+    near, far = (status_under(FIVE, lambda *pair: bool({"n4", "n5"} & {*pair}), seen_by=one) for one in ("n1", "n5"))
+    near["awaited"] = {"members": awaited, "remedy": "run `quorate force`"}
+    both = join_sides(typed(ClusterDocument, near), [typed(ClusterDocument, far)])
+    assert (both.awaited is not None) == is_advised
+
+
 @pytest.mark.parametrize(
     ("properties", "away", "expected"),
     [
