@@ -28,11 +28,20 @@ ALLOWED_ACTIONS_BY_STATE: dict[str, tuple[str, ...]] = {
 name, and starts a node that waits to join."""
 
 
-class LocalNode(msgspec.Struct, frozen=True):
+class LocalRequest(msgspec.Struct, frozen=True):
+    """An action that a client has requested, and when."""
+
+    action: LocalAction
+    unix_ms: int
+
+
+class LocalNode(msgspec.Struct, frozen=True, omit_defaults=True):
     """The name and state of a node that runs on this machine."""
 
     name: str
     state: LocalState
+    request: LocalRequest | None = None
+    """The last action on this node, if any. It distinguishes a deliberate fault from a real one."""
 
 
 class LocalNodes(msgspec.Struct, frozen=True):

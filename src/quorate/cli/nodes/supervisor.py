@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 import msgspec
@@ -33,9 +33,11 @@ from quorate.cli.nodes.forked_node import ForkedNode
 from quorate.interface.local_control import (
     ACTIONS,
     ALLOWED_ACTIONS_BY_STATE,
+    LocalAction,
     LocalNode,
     LocalNodes,
     LocalRefusal,
+    LocalRequest,
     LocalState,
 )
 from quorate.server.directory.data_directory import REUSE_ADVICE, erase_node, read_retirement
@@ -408,6 +410,7 @@ class FaultControl:
     print_notice: Callable[[str], None]
     new_node: Callable[[str], NodeSpec] | None = None
     _one_action: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _requests: dict[str, LocalRequest] = field(default_factory=dict)
 
     async def answer(self, asker: Child, question: dict[str, Any]) -> None:
         """Apply the action in `question`, if any. Reply to `asker` with the nodes' states, or with a refusal."""
@@ -424,11 +427,15 @@ class FaultControl:
         states = {name: state_of(child) for name, child in self.children.items()}
         return LocalNodes(
             [
-                LocalNode(name, state)
+                LocalNode(name, state, self._requests.get(name))
                 for name, state in states.items()
                 if state != "ended" or read_retirement(self.children[name].spec.data_path) is None
             ]
         )
+
+    def _record_request(self, name: str, action: LocalAction) -> None:
+        self._requests[name] = LocalRequest(action, time.time_ns() // 1_000_000)
+        self.print_notice(f"{name}: {action}, as requested over HTTP.")
 
     async def _add_node(self, name: str) -> LocalNodes | LocalRefusal:
         if self.new_node is None:
@@ -439,7 +446,7 @@ class FaultControl:
             spec = self.new_node(name)
         except StartupError as error:
             return LocalRefusal("refused", str(error))
-        self.print_notice(f"{name}: add, as requested over HTTP.")
+        self._record_request(name, "add")
         await self.start(spec)
         return self.nodes()
 
@@ -454,7 +461,8 @@ class FaultControl:
         if action not in ALLOWED_ACTIONS_BY_STATE[state]:
             possible = ", ".join(ALLOWED_ACTIONS_BY_STATE[state])
             return LocalRefusal("refused", f"{name} is {state}: it cannot {action}, only {possible}")
-        self.print_notice(f"{name}: {action}, as requested over HTTP.")
+        was_just_added = name in self._requests and self._requests[name].action == "add"
+        self._record_request(name, cast(LocalAction, action))
         match action:
             case "pause":
                 child.process.send_signal(signal.SIGSTOP)
@@ -474,6 +482,8 @@ class FaultControl:
                 if action == "wipe":
                     erase_node(child.spec.data_path)
                     await self.start(child.spec)
+                elif was_just_added and not (child.spec.data_path / "identity.json").exists():
+                    del self.children[name]  # It never joined, so the cluster does not miss it.
             case "start":
                 await self.start(child.spec)
             case "cut" | "heal":

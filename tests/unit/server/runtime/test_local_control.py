@@ -155,7 +155,9 @@ def request_action(state: str, action: str, name: str = "n2") -> tuple[dict[str,
 def test_a_valid_control_action_is_performed(state: str, action: str, after: str) -> None:
     children, line = request_action(state, action)
     assert state_of(children["n2"]) == after
-    assert line["answer"]["nodes"] == [{"name": "n1", "state": "running"}, {"name": "n2", "state": after}]
+    untouched, changed = line["answer"]["nodes"]
+    assert untouched == {"name": "n1", "state": "running"}
+    assert (changed["name"], changed["state"], changed["request"]["action"]) == ("n2", after, action)
 
 
 @pytest.mark.parametrize("state", list(ALLOWED_ACTIONS_BY_STATE))
@@ -170,6 +172,27 @@ def test_an_invalid_control_action_is_refused(state: str) -> None:
 @pytest.mark.parametrize(("name", "action"), [("n9", "kill"), ("n2", "explode")])
 def test_an_unknown_node_or_action_is_reported(name: str, action: str) -> None:
     assert request_action("running", action, name)[1]["refusal"]["kind"] == "unknown"
+
+
+@pytest.mark.parametrize(("has_joined", "listed"), [(False, ["n1"]), (True, ["n1", "n2"])])
+def test_an_added_node_that_is_killed_stays_listed_only_if_it_has_joined(
+    tmp_path: Path, has_joined: bool, listed: list[str]
+) -> None:
+    children = {"n1": FakeChild(name="n1")}
+    if has_joined:
+        (tmp_path / "identity.json").touch()
+
+    async def start(spec: NodeSpec) -> None:
+        children[spec.name] = FakeChild("starting")
+        children[spec.name].spec = spec
+
+    async def add_and_kill() -> None:
+        for action in ("add", "kill"):
+            await control.answer(children["n1"], {"node": "n2", "action": action})
+
+    control = FaultControl(children, start, lambda text: None, lambda name: NodeSpec(name, [], tmp_path))
+    asyncio.run(add_and_kill())
+    assert [node.name for node in control.nodes().nodes] == listed
 
 
 class FakeControl:
