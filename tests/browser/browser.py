@@ -1,15 +1,13 @@
-"""Drives the dashboard of a node in headless Chromium, and checks the page's errors and requests afterwards."""
+"""Drives the dashboard of a node in a headless browser, and checks the page's errors and requests afterwards."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from selenium import webdriver
 from selenium.common.exceptions import (
     ElementClickInterceptedException,
     ElementNotInteractableException,
@@ -17,20 +15,14 @@ from selenium.common.exceptions import (
     StaleElementReferenceException,
     TimeoutException,
 )
-from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.wait import WebDriverWait
 
+from tests.browser.drivers import Browser, start_browser
 from tests.support.processes.cluster import EVENT_TIMEOUT_S
-from tests.support.project.programs import find_program
 
-_CHROMIUM_FLAGS = (
-    *("--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu", "--no-first-run"),
-    *("--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-default-apps"),
-    *("--no-default-browser-check", "--no-proxy-server", "--window-size=1500,1000", "--lang=en"),
-)
 _RETRYABLE_EXCEPTIONS = (
     ElementClickInterceptedException,
     ElementNotInteractableException,
@@ -51,27 +43,27 @@ window.fetch = (url, options) => String(url).endsWith("/cluster")
 class Page:
     """The dashboard of one node."""
 
-    def __init__(self, driver: webdriver.Chrome, origin: str) -> None:
+    def __init__(self, driver: Browser, origin: str) -> None:
         self.driver = driver
         self.origin = origin
 
     def open(self, view: str = "overview") -> None:
         """Open the page again, without any earlier state."""
         self.driver.get("about:blank")
-        for kind in ("browser", "performance"):
-            self.driver.get_log(kind)
+        self.driver.traffic.take()
         self.driver.get(f"{self.origin}/ui/#{view}")
         try:
             self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED_STATES, "the node has answered")
         except TimeoutException as error:
-            error.add_note(f"The page shows {self.text('connection')!r}, and logs {self.driver.get_log('browser')}")
+            error.add_note(f"The page shows {self.text('connection')!r}, and logs {self.driver.traffic.errors}")
             raise
 
     def set_headers(self, headers: dict[str, str]) -> None:
         """Close the page, and add these headers to later requests. An open page would poll with the wrong credentials,
         and Chromium ignores clicks while it prompts for a password."""
         self.driver.get("about:blank")
-        self.driver.execute_cdp_cmd("Network.setExtraHTTPHeaders", {"headers": headers})
+        fields = [{"name": name, "value": {"type": "string", "value": value}} for name, value in headers.items()]
+        self.driver.network.set_extra_headers(fields)
 
     def show(self, view: str) -> None:
         self.driver.find_element(By.CSS_SELECTOR, f'nav a[href="#{view}"]').click()
@@ -149,25 +141,17 @@ class Page:
         assert self.text("entry-result") in ("Saved.", "Deleted.")
 
     def resize(self, width: int, height: int, scheme: str = "light") -> None:
-        metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
-        self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
-        media = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
-        self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
+        viewport = {"width": width, "height": height}
+        self.driver.browsing_context.set_viewport(self.driver.current_window_handle, viewport, device_pixel_ratio=1)
+        self.driver.set_colour_scheme(scheme)
 
     def check_errors_and_requests(self, errors_of: tuple[str, ...] = ()) -> None:
         """Check that the console has only errors that match `errors_of`, and that the page has contacted no other
         host."""
-        complaints = [
-            line["message"] for line in self.driver.get_log("browser") if line["level"] in ("SEVERE", "WARNING")
-        ]
-        assert [text for text in complaints if not any(expected in text for expected in errors_of)] == []
-        for entry in self.driver.get_log("performance"):
-            event = json.loads(entry["message"])["message"]
-            if event["method"] == "Network.requestWillBeSent":
-                if event["params"].get("documentURL", "").startswith("chrome:"):
-                    continue  # The browser loads its own start page before ours.
-                url = event["params"]["request"]["url"]
-                assert url.startswith((self.origin + "/", "data:")), url
+        errors, urls = self.driver.traffic.take()
+        assert [text for text in errors if not any(expected in text for expected in errors_of)] == []
+        # The browser loads its own start page before ours.
+        assert [url for url in urls if not url.startswith((self.origin + "/", "data:", "chrome"))] == []
 
 
 def create_orders(dynamodb: Any, name: str, count: int) -> Any:
@@ -194,15 +178,7 @@ def create_orders(dynamodb: Any, name: str, count: int) -> Any:
 
 
 @contextmanager
-def open_browser(profile: Path) -> Iterator[webdriver.Chrome]:
-    options = webdriver.ChromeOptions()
-    options.binary_location = find_program("chromium") or ""
-    for flag in (*_CHROMIUM_FLAGS, f"--user-data-dir={profile}"):
-        options.add_argument(flag)
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
-    driver = webdriver.Chrome(options=options, service=Service(find_program("chromedriver")))
-    driver.set_page_load_timeout(DEADLINE_S)
-    try:
+def open_browser(profile: Path) -> Iterator[Browser]:
+    with start_browser(profile) as driver:
+        driver.set_page_load_timeout(DEADLINE_S)
         yield driver
-    finally:
-        driver.quit()

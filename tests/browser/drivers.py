@@ -1,0 +1,99 @@
+"""Starts a headless browser: Chromium, or Firefox if `QUORATE_BROWSER=firefox`. WebDriver BiDi controls both."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from selenium import webdriver
+
+from tests.support.project.programs import find_program, require_programs
+
+_CHROMIUM_FLAGS = (
+    *("--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu", "--no-first-run"),
+    *("--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-default-apps"),
+    *("--no-default-browser-check", "--no-proxy-server", "--window-size=1500,1000", "--lang=en"),
+)
+_FIREFOX_PREFERENCES = {"network.proxy.type": 0, "network.dns.disabled": True, "intl.accept_languages": "en"}
+_REPLY_POLL_S = 0.005
+_LOG_POLICY_VIOLATIONS = """() => addEventListener("securitypolicyviolation", (event) =>
+  console.error(`${event.violatedDirective} forbids ${event.blockedURI}`))"""
+
+
+class Traffic:
+    """The errors and requests of a browser's pages."""
+
+    def __init__(self, driver: Any) -> None:
+        self.errors: list[str] = []
+        self.urls: list[str] = []
+        driver.script.add_preload_script(_LOG_POLICY_VIOLATIONS)
+        driver.script.add_console_message_handler(self._on_log_entry)
+        driver.script.add_javascript_error_handler(self._on_log_entry)
+        driver.network.add_event_handler("before_request", lambda event: self.urls.append(event["request"]["url"]))
+        driver.network.add_event_handler("response_started", lambda event: self._on_response(event["response"]))
+
+    def take(self) -> tuple[list[str], list[str]]:
+        """Return the errors and the requested URLs since the last call."""
+        taken = self.errors, self.urls
+        self.errors, self.urls = [], []
+        return taken
+
+    def _on_log_entry(self, entry: Any) -> None:
+        if entry.level in ("warn", "error"):
+            self.errors.append(entry.text)
+
+    def _on_response(self, response: dict[str, Any]) -> None:
+        if response["status"] >= 400 and response["status"] != 401:  # The browser answers 401 with its password.
+            self.errors.append(f"{response['url']} has a status of {response['status']}")
+
+
+class Chromium(webdriver.Chrome):
+    traffic: Traffic
+
+    def __init__(self, profile: Path) -> None:
+        require_programs("chromium", "chromedriver")
+        options = webdriver.ChromeOptions()
+        options.binary_location = find_program("chromium") or ""
+        options.enable_bidi = True
+        for flag in (*_CHROMIUM_FLAGS, f"--user-data-dir={profile}"):
+            options.add_argument(flag)
+        super().__init__(options=options, service=webdriver.ChromeService(find_program("chromedriver")))
+
+    def set_colour_scheme(self, scheme: str) -> None:
+        media = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
+        self.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
+
+
+class Firefox(webdriver.Firefox):
+    traffic: Traffic
+
+    def __init__(self, profile: Path) -> None:
+        require_programs("firefox", "geckodriver")
+        profile.mkdir(exist_ok=True)
+        options = webdriver.FirefoxOptions()
+        options.enable_bidi = True
+        for flag in ("--headless", "--width=1500", "--height=1000", "--profile", str(profile)):
+            options.add_argument(flag)
+        for name, value in _FIREFOX_PREFERENCES.items():
+            options.set_preference(name, value)
+        service = webdriver.FirefoxService(find_program("geckodriver"), service_args=["--allow-system-access"])
+        super().__init__(options=options, service=service)
+
+    def set_colour_scheme(self, scheme: str) -> None:
+        with self.context(self.CONTEXT_CHROME):
+            script = "Services.prefs.setIntPref('layout.css.prefers-color-scheme.content-override', arguments[0])"
+            self.execute_script(script, ("dark", "light").index(scheme))
+
+
+Browser = Chromium | Firefox
+
+
+@contextmanager
+def start_browser(profile: Path) -> Iterator[Browser]:
+    with {"chromium": Chromium, "firefox": Firefox}[os.environ.get("QUORATE_BROWSER", "chromium")](profile) as driver:
+        driver.command_executor.client_config.websocket_interval = _REPLY_POLL_S
+        driver.traffic = Traffic(driver)
+        yield driver
