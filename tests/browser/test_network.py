@@ -118,6 +118,32 @@ class TestWithPacketFilters:
         filtered.wait_for_faults()
 
 
+def test_the_matrix_marks_only_the_direction_that_is_lossy_or_cut_and_follows_its_recovery(make_cluster, tmp_path):
+    names = ["n1", "n2", "n3", "n4"]
+    links = {("n1", "n4"): {"sent": 100, "lost": 9}, ("n3", "n2"): {"sign": "calling"}}
+    node = make_cluster(nodes=1, patient=True)
+    with open_browser(tmp_path / "browser") as driver:
+        page = Page(driver, f"http://{node.members[0].http_address}")
+        page.open("cluster")
+
+        def show(status, expected):
+            def marked_links():
+                cells = [(row, *cell) for row, kinds in enumerate(driver.execute_script(_READ_MATRIX), 1)
+                         for cell in enumerate(kinds, 1)]  # fmt: skip
+                return len(cells) == 16 and [cell for cell in cells if cell[2] not in (None, "near")] == expected
+
+            driver.execute_script(REPLACE_STATUS, json.dumps(status | {"warnings": []}))
+            page.until(marked_links, f"the matrix marks {expected}")
+
+        status = status_under(names, lambda *pair: pair == ("n3", "n2"), links)
+        show(status, [(1, 4, "lossy"), (2, 3, "cut"), (3, 2, "one-way")])
+        assert page.texts('#matrix [data-link="lossy"]')[0].startswith("9 %")
+        assert (len(page.all("#matrix-legend li")), len(page.all("#network-faults li"))) == (4, 2)
+        assert page.attribute("health", "data-level") == "warning"
+        show(status_under(names, lambda *_: False), [])
+        assert not page.all("#network-faults li")
+
+
 def test_the_matrix_of_48_hosts_fits_a_window_and_keeps_names_as_text(make_cluster, tmp_path):
     names = ["<img src=x>", *(f"host-{number}" for number in range(2, 49))]
     links = {(name, "host-7"): {"sent": 100, "lost": 9} for name in names[20:]}
