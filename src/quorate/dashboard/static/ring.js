@@ -14,26 +14,34 @@ let ring = null;
 let members = [];
 let hosts = [];
 let drawn = "";
+let located = null; // {bucket, key} from the form, and the ring `version` for which its replicas are shown.
 
 export function setUpRing() {
-  byId("locate-form").addEventListener("submit", async (event) => {
+  byId("locate-form").addEventListener("submit", (event) => {
     event.preventDefault();
-    try {
-      const place = await where(byId("locate-bucket").value, byId("locate-key").value);
-      showPlace("ring", place);
-      say(
-        byId("ring-note"),
-        `Replicas: ${place.preference_list.join(", ")}. Fallbacks: ${place.fallbacks.join(", ") || "none"}.`,
-      );
-    } catch (error) {
-      say(byId("ring-note"), error.message, true);
-    }
+    locate(byId("locate-bucket").value, byId("locate-key").value);
   });
+}
+
+async function locate(bucket, key) {
+  const own = { bucket, key, version: ring?.version };
+  located = own;
+  const place = await where(bucket, key).catch((error) => error);
+  if (own !== located) return;
+  if (place instanceof Error) {
+    if (!place.status || place.status >= 500) own.version = null; // The next poll tries again.
+    showPlace("ring", null);
+    return say(byId("ring-note"), place.message, true);
+  }
+  showPlace("ring", place);
+  const { preference_list: replicas, fallbacks } = place;
+  say(byId("ring-note"), `Replicas: ${replicas.join(", ")}. Fallbacks: ${fallbacks.join(", ") || "none"}.`);
 }
 
 /** Take /v1/cluster/ring and /v1/cluster, and draw again if they have changed. */
 export function followRing(newRing, cluster) {
   [ring, members] = [newRing, cluster.members];
+  if (located && located.version !== ring.version) locate(located.bucket, located.key);
   hosts = byHost(members);
   if (hosts.length === 1) hosts = members.map((member) => ({ name: member.name, workers: [member] }));
   const now = JSON.stringify([
