@@ -1,4 +1,4 @@
-"""The guided walk in a real browser: every step shows what the nodes themselves hold, and no fault stays behind."""
+"""The guided walk in a real browser: every step shows what the nodes themselves hold, whatever else changes them."""
 
 from __future__ import annotations
 
@@ -14,23 +14,31 @@ from urllib.request import Request, urlopen
 import pytest
 
 from quorate.cli.connections.link import Link
-from tests.browser.browser import DEADLINE_S, Page, open_browser
-from tests.browser.guided_walk import shown_copies, take_step
+from tests.browser.browser import DEADLINE_S, Page
+from tests.browser.console import BUSY_MACHINE_ERRORS
+from tests.browser.guided_walk import has_next_step, shown_copies, take_step, wait_for_detour, wait_for_step
 from tests.integration.running_up import UpProcess
 from tests.support.processes.cluster import ENVIRONMENT, free_base_port, run_cli
 from tests.support.processes.settled import eventually
 from tests.support.protocols.user_examples import basic_auth_header
+from tests.support.scenarios.network_reports import status_under
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs("chromium", "chromedriver")]
 
 CART = "guided-walk:cart"
 MARKUP = "<img src=x onerror=\"document.title='run'\">"
 
-
-@pytest.fixture(scope="module")
-def driver(tmp_path_factory):
-    with open_browser(tmp_path_factory.mktemp("chromium")) as found:
-        yield found
+RECORD_ALARMS = """
+const banner = document.getElementById("health");
+window.alarms = [];
+new MutationObserver(() => ["warning", "error"].includes(banner.dataset.level) && alarms.push(banner.textContent))
+  .observe(banner, { subtree: true, childList: true, attributes: true });
+"""
+EXPLAIN = """
+const [cluster, done] = arguments;
+Promise.all([import("./experiments.js"), import("./health.js")]).then(([{ explainFaults }, { judge }]) =>
+  done(judge(explainFaults(cluster), {}, { defaults: { n: 3, w: 2 } }, true)));
+"""
 
 
 @contextmanager
@@ -45,6 +53,46 @@ def dashboard_of_up(driver, tmp_path, *options):
             yield page, addresses
         finally:
             page.set_headers({})
+
+
+@pytest.fixture(scope="module")
+def shared_up(driver, tmp_path_factory):
+    with dashboard_of_up(driver, tmp_path_factory.mktemp("shared")) as found:
+        yield found
+
+
+@pytest.fixture
+def page(shared_up):
+    """The page of a cluster of three that several tests share, with a new walk at its first step."""
+    found, addresses = shared_up
+    found.resize(1_440, 1_000)
+    found.open()
+    take_step(found)
+    yield found
+    found.press("walk-leave")
+    found.until(lambda: found.attribute("walk", "data-phase") == "idle", "the walk has ended")
+    eventually("the walk has left no fault", lambda: states(found) == dict.fromkeys(addresses, "running"))
+    found.check_errors_and_requests(BUSY_MACHINE_ERRORS)
+
+
+@pytest.fixture
+def terminal(shared_up):
+    """Runs shell commands against the shared cluster."""
+    return lambda script: run_in_shell(script, QUORATE_NODE=shared_up[1]["n1"])
+
+
+def run_in_shell(script, **variables):
+    environment = {**ENVIRONMENT, **variables, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    subprocess.run(["bash", "-ec", script], env=environment, timeout=DEADLINE_S, check=True)
+
+
+def take_steps(page, count):
+    for _ in range(count):
+        take_step(page)
+
+
+def cart_key(page):
+    return page.attribute("walk-key", "href").rpartition("/")[2]
 
 
 def ask(address, *command):
@@ -94,10 +142,13 @@ def test_every_step_of_the_walk_shows_what_the_nodes_hold(driver, tmp_path, opti
     with dashboard_of_up(driver, tmp_path, *options.split()) as (page, addresses):
         first = next(iter(addresses.values()))
         page.open()
+        page.until(lambda: page.attribute("health", "data-level") == "good", "the cluster is healthy")
+        driver.execute_script(RECORD_ALARMS)
         check_step(page, addresses, ["milk"])
         _, (far,) = check_step(page, addresses, ["milk"], ["milk"])
         assert states(page)[far] == "cut"
         page.until(lambda: "network is split" in page.text("health-title"), "the banner names the partition")
+        page.until(lambda: "guided walk" in page.text("health-findings"), "the banner names its cause")
         near, _ = check_step(page, addresses, ["milk, eggs"], ["milk"])
         holders = [card for card in near.values() if card["hints"]]
         assert [replica for card in holders for replica, _ in card["hints"]] == [far]
@@ -109,61 +160,178 @@ def test_every_step_of_the_walk_shows_what_the_nodes_hold(driver, tmp_path, opti
         assert len(cards[far]["values"]) == 2 and not any(card["hints"] for card in cards.values())
         merged = ["milk, eggs, tea"]
         check_step(page, addresses, merged)
+        assert driver.switch_to.active_element == page["walk-finish"]
         if "--nodes 2" not in options:
             (marker := tmp_path / "data" / far / "marker").touch()
             (cards,) = check_step(page, addresses, merged)
             assert cards[far]["values"] and not marker.exists()
             check_step(page, addresses, merged)
+            check_step(page, addresses, merged)
             assert len(ask(first, "KV.RING")["members"]) == len(addresses) + 1
             check_step(page, addresses, merged)
-        page.click("walk-next")
+            assert states(page) == dict.fromkeys(addresses, "running"), "the walk says that the node has stopped"
+            assert driver.execute_script("return alarms") == []
+        assert not has_next_step(page)
+        page.press("walk-finish")
         page.until(lambda: page.attribute("health", "data-level") == "good", "the cluster is healthy")
-        eventually("the added node has stopped", lambda: states(page) == dict.fromkeys(addresses, "running"))
-        assert page["walk-start"].is_displayed() and run_cli("status", "--node", first).returncode == 0
-        page.check_errors_and_requests(("status of 503", "status of 504"))
+        page.until(page["walk-start"].is_displayed, "the walk has ended")
+        assert run_cli("status", "--node", first).returncode == 0
+        page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 @pytest.mark.needs("jq")
-def test_the_commands_that_the_walk_shows_do_the_same(driver, tmp_path):
-    with dashboard_of_up(driver, tmp_path, "--as-redis") as (page, addresses):
+@pytest.mark.parametrize("options", ["--nodes 3", "--nodes 2 --as-redis"])
+def test_each_shown_command_runs_in_a_new_shell_and_advances_the_walk(driver, tmp_path, options):
+    with dashboard_of_up(driver, tmp_path, *options.split()) as (page, addresses):
         page.open()
-        script = []
-        while page.text("walk-next") != "Finish":
-            take_step(page)
-            script.append(page.text("walk-command").replace(" cart ", " again "))
-        driver.get("about:blank")
-        eventually("the added node has stopped", lambda: states(page).keys() == addresses.keys())
-        environment = {**ENVIRONMENT, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-        subprocess.run(["bash", "-ec", "\n".join(script)], env=environment, timeout=DEADLINE_S, check=True)
-        replicas = ask(addresses["n1"], "KV.WHERE", "guided-walk:again")["replicas"]
-        assert [[one["preview"] for one in copy["siblings"]] for copy in replicas] == [["milk, eggs, tea"]] * 3
+        take_step(page)
+        run_in_shell("quorate bucket delete guided-walk --yes", QUORATE_NODE=addresses["n1"])
+        page.until(lambda: page.attribute("walk", "data-step") == "0", "the walk is back at its beginning")
+        for name in page.texts("#walk-progress li"):
+            page.until(lambda: page.text("walk-command"), "a command is shown")
+            run_in_shell(page.text("walk-command"))
+            wait_for_step(page, name)
+        assert not has_next_step(page)
 
 
-def test_leaving_the_walk_or_the_page_heals_the_network(driver, tmp_path):
-    with dashboard_of_up(driver, tmp_path) as (page, addresses):
-        page.resize(360, 800, "dark")
+def test_the_walk_follows_steps_that_are_repeated_undone_or_reordered_in_a_terminal(page, terminal, shared_up):
+    key, addresses = cart_key(page), shared_up[1]
+    terminal(f"quorate put guided-walk {key} milk")
+    take_step(page)
+    (far,) = shown_copies(page)[1]
+    terminal(f"quorate local heal {far}")
+    wait_for_step(page, "Store")
+    terminal("quorate local cut n1")  # The page's own node, which the walk would not choose.
+    wait_for_step(page, "Cut")
+    terminal(f"quorate put guided-walk {key} 'milk, tea' --w 1 --node {addresses['n1']}")
+    page.until(lambda: "milk, tea" in page.text("walk-copies"), "the tea is shown")
+    wait_for_step(page, "Cut")
+    page.press("walk-next")
+    wait_for_step(page, "Add tea")
+    terminal("quorate local heal n1")
+    wait_for_step(page, "Heal")
+    take_step(page)
+
+
+@pytest.mark.parametrize(
+    ("steps", "command", "named"),
+    [
+        (0, "put guided-walk KEY '<b>beer'", "<b>beer"),
+        (2, "delete guided-walk KEY", "deleted"),
+        (2, "local heal FAR", "milk, eggs"),
+        (0, "bucket set guided-walk read_only=true", "read_only=true"),
+    ],
+)
+def test_the_walk_names_a_change_that_ends_its_story_and_restarts(page, terminal, steps, command, named):
+    take_steps(page, steps)
+    key, far = cart_key(page), list(shown_copies(page)[-1])[-1]
+    terminal("quorate " + command.replace("KEY", key).replace("FAR", far))
+    wait_for_detour(page, "lost", named)
+    page.press("walk-next")
+    page.until(lambda: cart_key(page) != key and page.attribute("walk", "data-phase") == "ready", "it has a new cart")
+    wait_for_step(page, "Store")
+
+
+def test_the_walk_names_what_the_replicas_hold_at_a_cut_that_does_not_fit(page, terminal):
+    take_steps(page, 4)
+    terminal("quorate local cut n2")
+    wait_for_detour(page, "blocked", "milk, tea")
+    page.press("walk-next")
+    wait_for_step(page, "Heal")
+
+
+@pytest.mark.parametrize("action", ["kill", "pause"])
+def test_the_walk_offers_to_end_a_fault_that_is_not_its_own(page, terminal, action):
+    page.driver.execute_script(RECORD_ALARMS)
+    terminal(f"quorate local {action} n2")
+    wait_for_detour(page, "blocked", "n2")
+    page.until(lambda: "on purpose" in page.text("health-title"), "the banner shows the fault")
+    page.press("walk-next")
+    wait_for_step(page, "Store")
+    assert page.driver.execute_script("return alarms") == []
+
+
+def test_two_tabs_and_a_reload_continue_one_walk(page):
+    driver, first_tab = page.driver, page.driver.current_window_handle
+    page.resize(360, 800, "dark")
+    take_steps(page, 2)
+    page.open()
+    wait_for_step(page, "Add eggs")
+    driver.switch_to.new_window("tab")
+    page.open()
+    take_step(page)
+    driver.close()
+    driver.switch_to.window(first_tab)
+    wait_for_step(page, "Add tea")
+    for _ in ("heal", "merge"):
+        take_step(page)
+        assert driver.execute_script("return document.documentElement.scrollWidth") <= 360
+
+
+def test_a_reload_while_a_node_is_added_resumes_and_leaving_cleans_up(page, shared_up):
+    def reload_during_step(has_begun):
+        page.press("walk-next")
+        page.until(has_begun, "the step has begun")
         page.open()
-        for leave in (lambda: page.click("walk-leave"), driver.refresh, lambda: driver.get("about:blank")):
-            for _ in range(4):
-                take_step(page)
-            assert "cut" in states(page).values()
-            assert driver.execute_script("return document.documentElement.scrollWidth") <= 360
-            leave()
-            eventually("no node is cut off", lambda: states(page) == dict.fromkeys(addresses, "running"))
+
+    def add_node():
+        take_steps(page, 5)
+        page.press("walk-skip")
+        page.until(lambda: "local add" in page.text("walk-command"), "the wipe is skipped")
+        reload_during_step(lambda: "n4" in states(page))
+        wait_for_step(page, "Add a node")
+
+    add_node()
+    page.press("walk-restart")
+    wait_for_step(page, "Store")
+    assert "n4" not in states(page)
+    add_node()
+    reload_during_step(lambda: len(ask(shared_up[1]["n1"], "KV.STATUS")["members"]) == 4)
+    wait_for_step(page, "Join")
+    page.press("walk-leave")
+    page.until(lambda: page.texts("#walk-left code"), "the walk has ended")
+    page.open()
+    page.until(lambda: page.texts("#walk-left code"), "the page still names n4")
+    run_in_shell(page.texts("#walk-left code")[0])
+    page.until(lambda: not page.text("walk-left"), "n4 has left")
+    page.until(lambda: page.attribute("health", "data-level") == "good", "the change has ended")
+    take_step(page)
 
 
-def test_leaving_while_a_node_is_added_finishes_its_join_and_shows_how_to_remove_it(driver, tmp_path):
-    with dashboard_of_up(driver, tmp_path) as (page, _):
-        page.open()
-        for _ in range(7):
-            take_step(page)
-        page.click("walk-next")
-        page.until(lambda: "n4" in states(page), "the node is starting")
-        page.click("walk-leave")
-        page.until(lambda: page.texts("#walk-left code"), "n4 is a member")
-        page.until(lambda: page.attribute("health", "data-level") == "good", "its join has ended")
-        assert run_cli(*page.texts("#walk-left code")[0].split()[1:]).returncode == 0
-        page.until(lambda: not page.text("walk-left"), "n4 has left")
+def test_the_ring_follows_the_replicas_of_a_key_while_members_change(page, terminal, shared_up):
+    def replicas_of(key):
+        return ask(shared_up[1]["n1"], "KV.WHERE", f"carts:{key}")["preference_list"]
+
+    def wait_for_ring(key):
+        script = """return [...document.querySelectorAll('#ring g[data-rank]:not([data-rank="0"])')]
+            .sort((one, other) => one.dataset.rank - other.dataset.rank).map((one) => one.dataset.node)"""
+        page.until(lambda: page.driver.execute_script(script) == replicas_of(key), "the ring shows the replicas")
+        assert ", ".join(replicas_of(key)) in page.text("ring-note")
+
+    terminal("quorate local add n4; quorate join n4 --yes")
+    key = next(f"k{number}" for number in range(100) if "n4" in replicas_of(f"k{number}"))
+    page.fill("locate-bucket", "carts")
+    page.fill("locate-key", key)
+    page.press("locate-go")
+    wait_for_ring(key)
+    terminal("quorate leave n4 --yes")
+    wait_for_ring(key)
+
+
+def test_the_banner_gives_the_nodes_advice_only_for_faults_that_were_not_requested(page):
+    names = ["n1", "n2", "n3"]
+    status = status_under(names, lambda one, other: one == "n3", {("n1", "n3"): {"sign": "refused"}})
+    status |= {"warnings": [], "awaited": {"members": ["n3"], "remedy": "replace it"}}
+
+    def summary(state, action):
+        processes = [{"name": "n3", "state": state, "request": {"action": action, "unix_ms": 0}}]
+        found = page.driver.execute_async_script(EXPLAIN, status | {"processes": processes})
+        return found["level"], "replace it" in str(found["findings"])
+
+    for requested in (("cut", "cut"), ("paused", "pause"), ("ended", "kill")):
+        assert summary(*requested) == ("info", False)
+    for real in (("ended", "start"), ("running", "heal")):
+        assert summary(*real) == ("warning", True)
 
 
 def test_a_keys_view_is_live_shows_text_as_text_and_respects_rights(driver, tmp_path):

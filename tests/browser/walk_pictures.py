@@ -15,7 +15,7 @@ from PIL import Image
 
 from quorate.base.limits import PARTITIONS_DEFAULT
 from tests.browser.browser import Page, open_browser
-from tests.browser.guided_walk import take_step
+from tests.browser.guided_walk import has_next_step, take_step
 from tests.integration.running_up import UpProcess
 from tests.support.project.documents import DOCS
 
@@ -63,7 +63,7 @@ def take_for_review(page: Page, folder: Path) -> None:
         for width, height, scheme in ((390, 1_300, "dark"), (1_440, 900, "dark"), (1_440, 900, "light")):
             page.resize(width, height, scheme)
             page.driver.save_screenshot(str(folder / f"walk-{step}-{width}-{scheme}.png"))
-        if page.text("walk-next") == "Finish":
+        if not has_next_step(page):
             return
         take_step(page)
 

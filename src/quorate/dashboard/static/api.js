@@ -101,12 +101,6 @@ export const where = async (bucket, key) => get(`/v1/where/${segment(bucket)}/${
 /** Under `quorate up`, an admin also sees the nodes that are cut off. */
 export const whereOnAllSides = async (bucket, key) => get(`/v1/local/where/${segment(bucket)}/${segment(key)}`);
 
-/** Post an empty document, in a request that outlives the page. Its result is ignored. */
-export function sendEvenIfLeaving(path) {
-  const headers = { "Content-Type": "application/json" };
-  fetch(path, { method: "POST", headers, body: "{}", keepalive: true }).catch(() => {});
-}
-
 /** `{properties, locked}` of a bucket. `locked` says why the user cannot write to it, or is empty. */
 export async function accessTo(bucket) {
   const { properties, may_write: mayWrite } = await get(`/v1/buckets/${segment(bucket)}`);

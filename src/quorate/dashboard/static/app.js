@@ -6,13 +6,14 @@ import { openData, setUpBrowser } from "./browser.js";
 import { setUpBuckets } from "./buckets.js";
 import { openCommands, setUpCommands } from "./commands.js";
 import { byId, clock } from "./dom.js";
+import { explainFaults } from "./experiments.js";
 import { refresh } from "./follow.js";
 import { drawHealing } from "./healing.js";
 import { drawHealth, drawUnknownHealth } from "./health.js";
 import { drawHistory, setUpHistory } from "./history.js";
 import { drawIndexes } from "./indexes.js";
 import { drawLinks } from "./links.js";
-import { drawLocal, fetchCluster, isLocal } from "./local.js";
+import { drawLocal, fetchCluster, isLocal, setUpLocal } from "./local.js";
 import { drawMembers, drawTransfer, members, setUpMembership } from "./membership.js";
 import { unescaped } from "./names.js";
 import { drawNetwork } from "./network.js";
@@ -24,7 +25,7 @@ import { setUpTables } from "./tables.js";
 import { drawJobs, drawTasks } from "./tasks.js";
 import { drawBucketUsage, recentUsage, withSizes } from "./usage.js";
 import { drawUsers, setUpLogout } from "./users.js";
-import { drawWalk, setUpWalk } from "./walk.js";
+import { followWalk, nodeCutByWalk, setUpWalk } from "./walk.js";
 
 const POLL_MS = 1000;
 const LATE_MS = 4000;
@@ -54,7 +55,8 @@ function showView() {
 }
 
 async function poll() {
-  const [cluster, transfers, usage] = await Promise.all([fetchCluster(), get("/v1/cluster/transfers"), recentUsage()]);
+  const [status, transfers, usage] = await Promise.all([fetchCluster(), get("/v1/cluster/transfers"), recentUsage()]);
+  const cluster = isLocal() ? explainFaults(status, nodeCutByWalk()) : status;
   if (settings?.ring.version !== cluster.ring_version) {
     const [ring, buckets] = await Promise.all([get("/v1/cluster/ring"), get("/v1/buckets?configured=true")]);
     settings = { ring, buckets };
@@ -66,7 +68,8 @@ async function poll() {
   const down = cluster.members.filter((member) => member.report.state !== "up").length;
   const { faults } = cluster.network;
   const state = faults.every(({ kind }) => kind === "stopped") ? "down" : "out of reach";
-  const trouble = down ? `${down} of ${cluster.members.length} ${state}` : faults.length && "network fault";
+  const fault = faults.every(({ isRequested }) => isRequested) ? "fault on purpose" : "network fault";
+  const trouble = down ? `${down} of ${cluster.members.length} ${state}` : faults.length && fault;
   if (trouble) connection(level === "error" ? "outage" : "degraded", trouble);
   else connection(...(level === "error" ? ["outage", "needs attention"] : ["live", "live"]));
   followRing(settings.ring, cluster);
@@ -77,8 +80,11 @@ async function poll() {
   drawHealing(cluster.members);
   drawTransfer(transfers, cluster.members);
   const { view } = route();
-  if (view === "overview")
-    await Promise.all([drawHistory(cluster), ...(isLocal() ? [drawWalk(cluster), drawLocal(cluster.seen_by)] : [])]);
+  if (view === "overview" && isLocal()) {
+    followWalk(cluster);
+    drawLocal(cluster);
+  }
+  if (view === "overview") await drawHistory(cluster);
   if (view === "activity") await drawActivity();
   if (view === "buckets") drawIndexes(cluster.ring_version);
   if (view === "users") await drawUsers(cluster.ring_version);
@@ -153,6 +159,7 @@ setUpBrowser();
 setUpBuckets();
 setUpCommands();
 setUpHistory();
+setUpLocal(() => wake());
 setUpLogout(() => {
   isLoggedOut = true;
 });

@@ -58,10 +58,11 @@ export function judge(cluster, transfers, { defaults }, isLocal, usage = []) {
     });
   const effects = sides[0]?.effects ?? [];
   if (down.length || faults.length) {
-    const state = faultText(members, down, faults);
+    const isRequested = areAllRequested(members, faults);
+    const state = isRequested ? requestedText(members, faults) : faultText(members, down, faults);
     const fails = effects.some(({ kind }) => kind === "fails");
     return {
-      level: fails || findings.some((one) => one.level === "error") ? "error" : "warning",
+      level: fails ? "error" : (findings.map((one) => one.level).find(isAlarm) ?? (isRequested ? "info" : "warning")),
       title: fails
         ? `Some requests can fail: ${state}`
         : sides.length > 1 || effects.some(({ kind }) => kind === "stale")
@@ -107,6 +108,21 @@ function sizeText(members) {
 
 const effectsText = (effects) => effects.map(({ text }) => text).join(" ");
 
+const isAlarm = (level) => level === "error" || level === "warning";
+
+/** True if requested faults (`experiments.js`) account for all faults, and for every node that is not up. */
+const areAllRequested = (members, faults) =>
+  faults.every(({ isRequested }) => isRequested) &&
+  members.every(({ name, report }) => report.state === "up" || faults.some(({ nodes }) => nodes.includes(name)));
+
+function requestedText(members, faults) {
+  const nodesOf = (some) => members.filter(({ name }) => some.some(({ nodes }) => nodes.includes(name)));
+  const lasting = faults.filter(({ kind }) => kind !== "returning");
+  if (!lasting.length) return downText(members, nodesOf(faults), ["is not ready yet", "are not ready yet"]);
+  if (lasting.some(({ kind }) => kind === "partition")) return `${LINK_FAULTS.partition} on purpose`;
+  return `${downText(members, nodesOf(lasting), ["is down", "are down"])} on purpose`;
+}
+
 /** The main fault, in a few words. Only a node that is known not to work is called down. */
 function faultText(members, down, faults) {
   const ofLinks = faults.find(({ kind }) => kind in LINK_FAULTS);
@@ -131,7 +147,11 @@ export const isTroubled = (cluster, member) =>
   ofHost(cluster, { name: member.name, workers: [member] }).length > 0;
 
 function ofNetwork(members, faults, sides) {
-  const found = faults.map(({ text, advice }) => ({ level: "warning", text, advice }));
+  const found = faults.map(({ text, advice, isRequested }) => ({
+    level: isRequested ? "info" : "warning",
+    text,
+    advice,
+  }));
   for (const { nodes, effects } of sides.length > 1 ? sides : [])
     found.push({ level: "info", text: `On ${namesText(members, nodes)}:`, advice: effectsText(effects) });
   return found;
@@ -164,8 +184,10 @@ function ofNode(cluster, member, name) {
   const add = (level, text, advice = "") => found.push({ level, text, advice });
   const { report } = member;
   const opinion = cluster.members.find((one) => one.name === cluster.seen_by)?.report.peers?.[member.name];
-  const isExplained = cluster.network?.faults.some(({ nodes }) => nodes.includes(member.name));
-  if (report.reason && report.state !== "unreachable")
+  const faults = cluster.network?.faults.filter(({ nodes }) => nodes.includes(member.name)) ?? [];
+  const isExplained = faults.length > 0;
+  const isRequested = faults.some((fault) => fault.isRequested);
+  if (report.reason && report.state !== "unreachable" && (!isRequested || report.state === "fenced"))
     add(
       report.state === "fenced" ? "error" : "warning",
       `${name} is ${report.state}: ${report.reason}.`,
@@ -175,7 +197,7 @@ function ofNode(cluster, member, name) {
   // A bootstrap has its own finding, for the whole host.
   if (unready && !isExplained && !report.reason?.includes(unready) && !unready.includes("partitions are being filled"))
     add("warning", `${name} is not ready: ${unready}.`);
-  if (report.cannot_vote_because) add("warning", `${name} cannot vote: ${report.cannot_vote_because}.`);
+  if (report.cannot_vote_because && !isRequested) add("warning", `${name} cannot vote: ${report.cannot_vote_because}.`);
   if (report.state === "up" && opinion && opinion.state !== "up" && !isExplained)
     add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
   if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
@@ -233,7 +255,12 @@ function ofCluster(cluster, transfers) {
     const what = refused ? "Reads and writes are refused in" : "Losing one host can lose acknowledged writes of";
     add(refused ? "error" : "warning", `${what} ${bucket ?? "buckets with the defaults"}: ${text}.`, remedy);
   }
-  for (const text of transfers.blocked ?? []) add("warning", `The change in progress is blocked: ${text}`);
+  const faults = cluster.network?.faults ?? [];
+  // The nodes' advice would be to remove a node that is only away on request.
+  const waitsOnPurpose = faults.length > 0 && areAllRequested(cluster.members, faults);
+  if (transfers.blocked?.length && waitsOnPurpose)
+    add("info", "The change in progress waits until all nodes are back.");
+  else for (const text of transfers.blocked ?? []) add("warning", `The change in progress is blocked: ${text}`);
   if (transfers.plan)
     add("info", "A change of members or buckets is in progress.", "The Cluster view shows its stage.");
   const hints = sum(reports.flatMap((report) => Object.values(report.hints?.homes ?? {}).map((one) => one.hints)));

@@ -12,31 +12,45 @@ const ACTIONS = {
 };
 const STATES = { cut: "cut off", ended: "stopped" };
 const STOPS = ["pause", "kill"];
+const DEFAULT_ADDRESS = "127.0.0.1:7401";
 let isOffered = false;
-let own = "";
+let refresh = () => {};
+let watched = ""; // The node of the last click, whose state is announced.
 let drawn = "";
+
+/** `onAction` is called when a click has changed the cluster. */
+export function setUpLocal(onAction) {
+  refresh = onAction;
+}
 
 /** True once a poll has shown that `quorate up` runs this cluster. */
 export const isLocal = () => isOffered;
 
-/** Resolves to /v1/cluster. Under `quorate up`, it includes the reports of nodes that are cut off. */
+/** Resolves to /v1/cluster. Under `quorate up`, it has the reports of nodes that are cut off, and all `processes`. */
 export async function fetchCluster() {
   const cluster = await get(isOffered ? "/v1/local/cluster" : "/v1/cluster");
-  if (isOffered || !cluster.is_local) return cluster;
+  // The processes come last, so that they include the request behind every fault in the reports.
+  if (isOffered) return { ...cluster, processes: (await get("/v1/local")).nodes };
+  if (!cluster.is_local) return cluster;
   isOffered = true;
   return fetchCluster();
 }
 
-/** `serving` names the node that serves this page. It cannot be stopped here, because the page could not start it again. */
-export async function drawLocal(serving) {
-  own = serving;
-  draw((await get("/v1/local")).nodes);
+export const actOn = (node, action) => send("POST", `/v1/local/${encodeURIComponent(node)}/${action}`, {});
+
+/** A command line for the node `through`, by default the one that serves this page. */
+export function commandLine(cluster, text, through = cluster.seen_by) {
+  const address = cluster.members.find(({ name }) => name === through)?.client_address;
+  return `quorate ${text}${address && address !== DEFAULT_ADDRESS ? ` --node ${address}` : ""}`;
 }
 
-function draw(nodes) {
+/** The node that serves this page cannot be stopped here, because the page could not start it again. */
+export function drawLocal({ processes: nodes, seen_by: own }) {
   const now = JSON.stringify(nodes);
   if (now === drawn) return;
   drawn = now;
+  const state = nodes.find(({ name }) => name === watched)?.state;
+  say(byId("local-result"), state ? `${watched} is ${STATES[state] ?? state}.` : "");
   show(
     byId("local"),
     nodes.map(({ name, state }) =>
@@ -68,12 +82,7 @@ function draw(nodes) {
 }
 
 async function act(name, action) {
-  const result = byId("local-result");
-  try {
-    const { nodes } = await send("POST", `/v1/local/${encodeURIComponent(name)}/${action}`, {});
-    say(result, `${action} ${name}: done.`);
-    draw(nodes);
-  } catch (error) {
-    say(result, `${action} ${name}: ${error.message}`, true);
-  }
+  watched = name;
+  await actOn(name, action).catch((error) => say(byId("local-result"), `${action} ${name}: ${error.message}`, true));
+  refresh();
 }

@@ -72,8 +72,14 @@ export function drawNetwork({ members, network }) {
   );
   show(
     byId("network-faults"),
-    network.faults.map(({ text, advice }) =>
-      h("li", { class: "state", data: { level: "warning" } }, text, " ", h("span", { class: "note" }, prose(advice))),
+    network.faults.map(({ text, advice, isRequested }) =>
+      h(
+        "li",
+        { class: "state", data: { level: isRequested ? "info" : "warning" } },
+        text,
+        " ",
+        h("span", { class: "note" }, prose(advice)),
+      ),
     ),
   );
 }

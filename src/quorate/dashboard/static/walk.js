@@ -1,143 +1,187 @@
-// The guided walk of `quorate up`: runs the steps of `walk-steps.js` on the real nodes, and shows the cart's copies live.
+// The guided walk of `quorate up`: keeps looking at the nodes, shows where the story stands, and offers its next step.
 
-import { whereOnAllSides } from "./api.js";
 import { drawCopies } from "./copies.js";
 import { byId, h, prose, say, show } from "./dom.js";
+import { actOn } from "./local.js";
 import { linkTo } from "./names.js";
 import { showPlace } from "./ring.js";
-import { BUCKET, endFaults, leftBehind, stepsFor } from "./walk-steps.js";
+import { locate } from "./walk-position.js";
+import { BUCKET, findUnusedKey, isMember, observe, readNotes, writeNotes } from "./walk-scene.js";
+import { depart, hasCandidate, stepsFor, store, wipe } from "./walk-steps.js";
 
-const POLL_MS = 300;
-const STEP_TIMEOUT_MS = 120000;
+const WAITING_POLL_MS = 300;
 const NODES_SHOWN_MAX = 5;
 let refresh = () => {};
 let cluster = null;
-let walk = null; // {steps, done, key, place, running}, and what the steps note for each other.
-let walkThatAdded = null; // The last walk that added a node.
+let scene = null; // Null while no walk runs.
+let position = null;
+let queue = Promise.resolve(); // Looks and clicks take turns, so that no step rests on an outdated look.
+let isLookQueued = false;
+const clicks = new Set(); // The buttons whose work has not ended.
+let storesWhenReady = false; // A click on Start also takes the first step.
+let timer = 0;
 
 /** `onStep` is called when a step has changed the cluster. */
 export function setUpWalk(onStep) {
   refresh = onStep;
-  byId("walk-start").addEventListener("click", () => {
-    walk = { steps: stepsFor(cluster), done: 0, cluster: () => cluster };
-    advance(walk);
-  });
-  byId("walk-next").addEventListener("click", () => (walk.done < walk.steps.length ? advance(walk) : leave()));
-  byId("walk-skip").addEventListener("click", () => {
-    walk.steps = walk.steps.filter((step) => step.topic !== walk.steps[walk.done].topic);
-    say(byId("walk-result"), "");
-    drawControls();
-  });
-  byId("walk-leave").addEventListener("click", leave);
-  addEventListener("pagehide", leave);
+  const works = { start: restart, restart, next: takeOffer, skip: skipWipe, finish: leave, leave };
+  for (const [name, work] of Object.entries(works))
+    byId(`walk-${name}`).addEventListener("click", () => onClick(name, work));
 }
+
+/** The node that is cut off as part of the story, if any. */
+export const nodeCutByWalk = () => (scene?.isCut && position.phase !== "blocked" ? scene.far : null);
 
 /** Call this after each poll of a cluster of `quorate up`. */
-export async function drawWalk(newCluster) {
+export function followWalk(newCluster = cluster) {
   cluster = newCluster;
-  byId("walk").hidden = false;
-  const obstacle =
-    cluster.members.length < 2
-      ? "The walk needs at least two nodes."
-      : cluster.network.faults.length || cluster.members.some(({ report }) => report.state !== "up")
-        ? "The walk begins when all nodes are up and connected."
-        : "";
-  byId("walk-start").disabled = Boolean(obstacle);
-  byId("walk-obstacle").textContent = obstacle;
-  const left = walkThatAdded ? leftBehind(walkThatAdded) : "";
-  // Drawing it again would end the user's selection of its command.
-  if (byId("walk-left").textContent !== left.replaceAll("`", "")) show(byId("walk-left"), left && prose(left));
-  if (!walk) showPlace("walk-ring", null);
-  else if (walk.key && !walk.running) await look(walk).catch(() => {}); // The next poll tries again.
+  if (isLookQueued || clicks.size) return;
+  isLookQueued = true;
+  enqueue(() => {
+    isLookQueued = false;
+    return look();
+  });
 }
 
-async function look(own) {
-  own.place = await whereOnAllSides(BUCKET, own.key);
-  if (own !== walk) return;
-  const { preference_list: replicas, fallbacks } = own.place;
-  showPlace("walk-ring", own.place);
+function enqueue(work) {
+  queue = queue.then(work).catch(reportError);
+}
+
+function onClick(name, work) {
+  if (clicks.has(name)) return;
+  const offered = offerOf(position);
+  clicks.add(name);
+  say(byId("walk-result"), "");
+  draw();
+  byId("walk-title").focus({ preventScroll: true });
+  enqueue(async () => {
+    await look()
+      .then(() => work(offered))
+      .catch((error) => say(byId("walk-result"), `That did not work: ${error.message}.`, true));
+    clicks.delete(name);
+    refresh();
+    await look();
+  });
+}
+
+async function look() {
+  clearTimeout(timer);
+  const [notes, titleBefore] = [readNotes(cluster), position?.title];
+  try {
+    scene = notes.key ? await observe(notes) : null;
+    position = scene && locate(scene);
+    if (scene && readNotes(cluster).key === scene.key) note({ added: scene.added, joined: scene.joined });
+  } catch (error) {
+    if (error.status === undefined) reportError(error);
+    position = { phase: "waiting", reason: error.message }; // Requests may fail while nodes come and go.
+  }
+  if (titleBefore && titleBefore !== position?.title) say(byId("walk-result"), "");
+  draw();
+  if (position?.phase === "waiting") {
+    if (byId("walk").offsetParent && !document.hidden) timer = setTimeout(followWalk, WAITING_POLL_MS);
+  } else if (storesWhenReady) {
+    storesWhenReady = false;
+    if (position?.next === store && !clicks.size) onClick("next", takeOffer);
+  }
+}
+
+const note = (changes) => writeNotes(cluster, { ...readNotes(cluster), ...changes });
+
+const offerOf = (at) => (at?.phase === "lost" ? "Restart the walk" : at?.next?.label(scene));
+
+/** If the nodes have moved on since the button was drawn, the walk only shows their new state. */
+async function takeOffer(offered) {
+  if (!offered || offered !== offerOf(position)) return;
+  await (position.next ? position.next.run(scene) : restart());
+}
+
+async function skipWipe() {
+  note({ skipsWipe: true });
+}
+
+async function restart() {
+  await leave();
+  note({ key: await findUnusedKey() });
+  storesWhenReady = true;
+}
+
+/** End the story's cut, and stop a node that has not joined. A member has data, so its removal is left to the user. */
+async function leave() {
+  if (scene?.isCut) await actOn(scene.far, "heal");
+  if (scene && hasCandidate(scene)) await actOn(scene.added, "kill");
+  writeNotes(cluster, { leftover: scene && isMember(scene, scene.added) ? scene.added : readNotes(cluster).leftover });
+  for (const id of ["walk-title", "walk-text", "walk-progress", "walk-summary"]) show(byId(id));
+}
+
+function draw() {
+  const card = byId("walk");
+  const phase = clicks.size ? "waiting" : (position?.phase ?? "idle");
+  const hasMovedOn = card.dataset.phase !== phase;
+  card.hidden = false;
+  card.dataset.phase = phase;
+  if (phase === "idle") drawIntroduction();
+  else drawControls(phase);
+  if (scene) drawScene();
+  // The title holds the focus while the buttons are disabled.
+  if (hasMovedOn && document.activeElement === byId("walk-title") && phase !== "waiting")
+    byId(!position ? "walk-start" : position.step?.mayFinish ? "walk-finish" : "walk-next").focus({
+      preventScroll: true,
+    });
+}
+
+/** Replacing an equal text would end the user's selection, and a screen reader would repeat it. */
+function write(id, text) {
+  if (byId(id).textContent !== text.replaceAll("`", "")) show(byId(id), text && prose(text));
+}
+
+function drawIntroduction() {
+  const isTooSmall = cluster.members.length < 2;
+  byId("walk-start").disabled = isTooSmall;
+  write("walk-obstacle", isTooSmall ? "The walk needs at least two nodes." : byId("walk-result").textContent);
+  const { leftover } = readNotes(cluster);
+  const isLeftOver = isMember({ cluster }, leftover);
+  if (leftover && !isLeftOver) note({ leftover: undefined });
+  const [removal] = depart.commands({ cluster, added: leftover });
+  write("walk-left", isLeftOver ? `${leftover} stays in the cluster. To remove it, run \`${removal}\`.` : "");
+  showPlace("walk-ring", null);
+}
+
+function drawControls(phase) {
+  const isWaiting = phase === "waiting";
+  const offer = isWaiting ? "Working …" : offerOf(position) && `${offerOf(position)} →`;
+  const mayFinish = !isWaiting && Boolean(position.step?.mayFinish);
+  write("walk-next", offer ?? "");
+  Object.assign(byId("walk-next"), { hidden: !offer, disabled: isWaiting, className: mayFinish ? "quiet" : "" });
+  byId("walk-finish").hidden = !mayFinish;
+  byId("walk-skip").hidden = isWaiting || position.next !== wipe;
+  write("walk-status", position?.reason ? `Waiting: ${position.reason}.` : "");
+  write("walk-command", (!isWaiting && position.next?.commands(scene).join("\n")) || "");
+}
+
+function drawScene() {
+  const { place, far, key } = scene;
+  const { preference_list: replicas, fallbacks } = place;
+  showPlace("walk-ring", place);
   // The node that is cut off comes last in every step, so that the cards keep their places.
   const shown = [...replicas, ...fallbacks.slice(0, Math.max(1, NODES_SHOWN_MAX - replicas.length))];
-  drawCopies(
-    "walk-copies",
-    own.place,
-    shown.sort((one, other) => (one === own.far) - (other === own.far)),
-  );
-  byId("walk-summary").textContent = own.place.summary;
+  shown.sort((one, other) => (one === far) - (other === far));
+  drawCopies("walk-copies", place, shown);
+  write("walk-summary", place.summary);
+  byId("walk-key").href = linkTo(BUCKET, key);
+  // While the nodes work, the last text stays.
+  write("walk-title", position.title ?? (byId("walk-title").textContent || "The nodes are at work"));
+  if (position.text) write("walk-text", position.text);
+  if (position.step) drawProgress(stepsFor(scene), position.step);
 }
 
-async function advance(own) {
-  const step = own.steps[own.done];
-  own.running = true;
-  say(byId("walk-result"), "");
-  drawControls();
-  byId("walk-title").focus({ preventScroll: true });
-  try {
-    await step.run(own, (holds) => until(own, holds));
-    own.done += 1;
-    if (own === walk) drawStep(step.explain(own), step.commands(own));
-  } catch (error) {
-    if (own === walk) say(byId("walk-result"), `This step has not finished: ${error.message}.`, true);
-  }
-  own.running = false;
-  refresh();
-  if (own !== walk) return endFaults(own); // The user has left while a fault was on its way.
-  drawControls();
-  byId("walk-next").focus({ preventScroll: true });
-}
-
-/** Keep showing the cart until `holds(place)` is true. Requests may fail while nodes come and go. */
-async function until(own, holds) {
-  const deadlineMs = performance.now() + STEP_TIMEOUT_MS;
-  // Leaving ends a step, unless it changes members: the new node would keep waiting for its join.
-  const isWanted = () => own === walk || own.steps[own.done].topic === "members";
-  while (isWanted() && performance.now() < deadlineMs) {
-    try {
-      if (own.key) await look(own);
-      if ((await holds(own.place)) && isWanted()) return;
-    } catch (error) {
-      if (error.status === undefined) throw error;
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
-  throw new Error("the nodes did not reach the expected state");
-}
-
-function drawStep({ title, text }, commands) {
-  byId("walk-title").textContent = title;
-  show(byId("walk-text"), prose(text));
-  byId("walk-command").textContent = commands.join("\n");
-  byId("walk-key").href = linkTo(BUCKET, walk.key);
-}
-
-function drawControls() {
-  const { steps, done, running } = walk;
+function drawProgress(steps, reached) {
+  const done = steps.indexOf(reached);
   byId("walk").dataset.step = done;
-  byId("walk").dataset.phase = running ? "working" : "waiting";
-  byId("walk-next").disabled = running;
-  byId("walk-next").textContent = running
-    ? "Working …"
-    : done < steps.length
-      ? `${steps[done].label(walk)} →`
-      : "Finish";
-  byId("walk-skip").hidden = !(byId("walk-result").textContent && steps[done]?.topic);
   show(
     byId("walk-progress"),
-    steps.map(({ name }, at) =>
-      h("li", { "aria-current": at === done - 1 && "step", class: at < done && "done" }, h("span", {}, name)),
+    steps.map(
+      ({ name }, at) =>
+        name && h("li", { "aria-current": at === done && "step", class: at <= done && "done" }, h("span", {}, name)),
     ),
   );
-  if (done) return;
-  byId("walk-title").textContent = "Storing a cart …";
-  for (const id of ["walk-text", "walk-command", "walk-summary"]) show(byId(id));
-}
-
-function leave() {
-  if (!walk) return;
-  endFaults(walk);
-  if (walk.added) walkThatAdded = walk;
-  walk = null;
-  byId("walk").dataset.phase = "idle";
-  showPlace("walk-ring", null);
-  byId("walk-start").focus({ preventScroll: true });
 }
