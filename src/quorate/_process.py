@@ -16,8 +16,8 @@ _REUSED_BUFFER_BYTES_MAX: Final = 1024 * 1024
 
 
 def python_command(module: str, *arguments: str) -> list[str]:
-    """Return the command that runs `module` in a child. Without `-P`, a file such as `queue.py` in the current folder
-    would replace Python's own module."""
+    """Return the command that runs `module` in a child. Without `-P`, a file in the current folder could replace one
+    of Python's own modules."""
     return [sys.executable, "-P", "-m", module, *arguments]
 
 

@@ -9,7 +9,7 @@ deleting or replacing the bucket starts a new one. A counter is stored as *shard
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
@@ -32,7 +32,6 @@ from quorate.interface.merged_backups import Source
 from quorate.interface.multi_puts import MultiPuts as MultiPuts  # noqa: PLC0414
 from quorate.interface.notifications.protocol import Notifications as Notifications  # noqa: PLC0414
 from quorate.interface.quotas import QuotaState
-from quorate.interface.refusals import Refusals
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
 from quorate.interface.reports.buckets import EpochIds, ShownProperties
 from quorate.interface.reports.reply import Admin as Admin  # noqa: PLC0414
@@ -167,6 +166,21 @@ class Gate(Protocol):
 
     def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
         """The failure that `request` would get from its bucket now."""
+
+
+class Refusals(Protocol):
+    """Remembers refused attempts, numbered from 1. `request` is a digest that all attempts at one request share."""
+
+    def note(self, request: bytes, attempt: int) -> None:
+        """Record that this attempt has ended, and has written nothing."""
+
+    def forget(self, request: bytes) -> None: ...
+
+    def has_refused_before(self, request: bytes, attempt: int) -> bool:
+        """True if this node has refused all earlier attempts."""
+
+    def were_refused_before(self, request: bytes, attempt: int) -> Awaitable[bool]:
+        """True if some member has refused each earlier attempt. This asks all members."""
 
 
 class KeyStore(Protocol):

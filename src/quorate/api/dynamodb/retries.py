@@ -24,7 +24,7 @@ from quorate.base.limits import MIB
 from quorate.data.session import Operation
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.storage import encode
-from quorate.interface.refusals import Refusals
+from quorate.interface.store import Refusals
 
 KEPT_BYTES_MAX: Final = 16 * MIB
 """The memory limit for the replies that are cached for retries."""

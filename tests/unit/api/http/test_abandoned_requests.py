@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from quorate.api.dynamodb import service
+from quorate.api.sockets import traffic_ages
 from quorate.base.failure import Failure
 from quorate.data import listing
 from quorate.data.run_command import outcome_of
@@ -44,7 +45,9 @@ def test_an_endless_listing_ends_with_its_connection(monkeypatch, request_bytes)
         _, writer = await http.raw(request_bytes)
         await http.until(lambda: len(pages) > 3)
         http.clock.monotonic += 100
-        await asyncio.sleep(0.06)  # A close right after the request could be a half-close.
+        # A close right after the request could be a half-close.
+        transport = next(iter(http.server.clients)).transport
+        await http.until(lambda: (ages := traffic_ages(transport)) is None or ages.data_ms >= 60)
         writer.close()
         await http.until(lambda: outcomes)
         assert isinstance(outcomes[0], Failure)

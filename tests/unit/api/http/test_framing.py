@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from quorate.api.sockets import traffic_ages
 from quorate.base import limits
 from tests.support.protocols.http_session import KEY, run
 
@@ -44,7 +45,7 @@ def test_a_client_that_half_closes_gets_its_responses_and_then_a_close(sent, sta
         writer.write_eof()
         reading = asyncio.ensure_future(statuses_until_closed(reader))
         while not reading.done():
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(0)
             while http.store.held:
                 http.store.release()
         assert reading.result() == statuses
@@ -61,7 +62,8 @@ def test_a_client_that_half_closes_after_a_wait_gets_the_response_to_its_running
         reader, writer = await http.raw(WHOLE_PUT.encode())
         await http.until(lambda: http.store.held)
         http.clock.monotonic += 100
-        await asyncio.sleep(0.06)  # The kernel measures the client's wait.
+        transport = next(iter(http.server.clients)).transport
+        await http.until(lambda: (ages := traffic_ages(transport)) is None or ages.data_ms >= 60)
         writer.write_eof()
         await http.until(lambda: next(iter(http.server.clients)).presence.has_given_up)
         http.store.release()

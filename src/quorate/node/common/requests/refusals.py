@@ -1,4 +1,4 @@
-"""Remembers the attempts that this node has refused, and asks other members about theirs (`interface.refusals`).
+"""Remembers the attempts that this node has refused, and asks other members about theirs.
 
 A retry may reach another worker or node than the attempt before it. That node asks only if it cannot otherwise prove
 that the retry is safe, which is rare. Rejected: announcing each refusal, which would burden an overloaded cluster.
@@ -22,7 +22,7 @@ _ASK_TIMEOUT_MS: Final = 2_000
 
 
 class RefusedAttempts:
-    """Implements `interface.refusals.Refusals`. A set of attempts is an integer, whose lowest bit is the first one."""
+    """Implements `interface.store.Refusals`. A set of attempts is an integer, whose lowest bit is the first one."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
