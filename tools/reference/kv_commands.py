@@ -37,7 +37,9 @@ SYNTAX: Final = {
                    "`WAIT`, at most 5000, waits for one."),
     "KV.BUCKET": ("bucket [name=value …]", "Shows or changes a bucket's properties."),
     "KV.SIZES": ("[BUCKET name] [CURSOR cursor] [LIMIT n]", "Returns a page of buckets with their sizes."),
-    "KV.DROP": ("bucket [FORCE]", "Deletes all keys of a bucket."),
+    "KV.DROP": ("bucket [FORCE] [EPOCH epoch]",
+                "Deletes all keys of a bucket. With `EPOCH`, only if it still has the `epoch` from "
+                "`GET /v1/buckets/BUCKET`."),
     "KV.SWAP": ("STAGE bucket",
                 "Begins a [load](../build/buckets.md#load-a-read-only-bucket), and returns the id for `STAGED`. "
                 "`COMMIT bucket id` or `CANCEL bucket id` ends it. Also `ROLLBACK bucket [id]` and `PRUNE bucket`."),
