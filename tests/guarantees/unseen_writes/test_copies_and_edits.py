@@ -11,9 +11,9 @@ import pytest
 
 from quorate.api.http.handlers.entry_edits import DeleteEdit, Edit, ExpireEdit, RemoveEdit, SetEdit, _apply_edit
 from quorate.data.database import Database
+from quorate.data.entries import checked_edits
 from quorate.data.run_command import run_command
 from quorate.data.session import Operation, Session
-from quorate.data.types import checked_edits
 from quorate.values.elements.elements import HASH
 from quorate.values.versions.context_tokens import encode_context
 from tests.support.clusters.redis_cluster import (

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.data import entries
+from quorate.data.entries import browsing
 from tests.support.protocols.http_session import Session, run
 from tests.support.protocols.user_examples import SHOP_USER, basic_auth_header
 
@@ -58,7 +58,7 @@ async def fetch_all_pages(http: Session, path: str, items: str, cursor: str, **h
 
 @pytest.mark.parametrize("kind", ["hash", "set", "sorted-set", "list", "stream"])
 def test_members_are_ordered_and_searched_across_pages(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(entries, "_SEARCHED_ROWS_MAX", 3)
+    monkeypatch.setattr(browsing, "_SEARCHED_ROWS_MAX", 3)
     words = ["tea", "Milk", "eggs", "oat-milk", "milky", "jam", "rye", "oil", "salt", "milk-2"]
     has_order = kind not in ("hash", "set")
 

@@ -17,7 +17,8 @@ from quorate.api.http.call import Call, json_response
 from quorate.api.http.documents import Name, SiblingDocument, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.base.keyspace import canonical_name, split_name
-from quorate.data import entries, listing
+from quorate.data import listing
+from quorate.data.entries import browsing
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
@@ -93,7 +94,7 @@ async def list_entries(call: Call) -> web.StreamResponse:
 
     async def read(session: Session) -> EntriesDocument:
         return await _summarise_keys(
-            session, *await entries.keys(session, call.path["bucket"], option("match", b"*"), *wanted)
+            session, *await browsing.keys(session, call.path["bucket"], option("match", b"*"), *wanted)
         )
 
     return json_response(await call.perform(read))
@@ -132,14 +133,14 @@ def _remaining_ttl_ms(session: Session, expiry_ms: int) -> int | None:
 
 async def get_entry(call: Call) -> web.StreamResponse:
     key, option = requested_key(call), call.options.get
-    view = entries.View(
+    view = browsing.View(
         option("after"), option("limit", ROWS_DEFAULT), option("contains", b""), option("reverse", False)
     )
 
     async def read(session: Session) -> EntryDocument:
         found = await session.get(key)
         kind, size_bytes, expiry_ms = summary_of(key[1], found)
-        page = await entries.contents(session, key, found, view)
+        page = await browsing.contents(session, key, found, view)
         return EntryDocument(
             kind,
             size_bytes,
@@ -162,11 +163,11 @@ def _sibling_documents(siblings: list[Sibling]) -> list[SiblingDocument]:
     return [replace(document, content_type=sibling.content_type) for document, sibling in pairs]
 
 
-def _to_member_row(session: Session, row: entries.Row) -> MemberRow:
+def _to_member_row(session: Session, row: browsing.Row) -> MemberRow:
     name, value = name_of(row.name), row.value
     if isinstance(value, list):
         return MemberRow(name, [name_of(part) for part in value])
-    text = entries.text_of(value)
+    text = browsing.text_of(value)
     ttl_ms = _remaining_ttl_ms(session, row.expiry_ms) or msgspec.UNSET
     return MemberRow(name, None if text is None else name_of(text), ttl_ms, row.place.hex() or msgspec.UNSET)
 

@@ -18,10 +18,11 @@ from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
+from quorate.data.entries import checked_edits
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.typed.typed_values import is_typed
-from quorate.data.types import checked_edits, lists
+from quorate.data.types import lists
 from quorate.data.types.streams import access
 from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import parse_id

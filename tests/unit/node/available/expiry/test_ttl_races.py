@@ -7,9 +7,9 @@ from itertools import product
 import pytest
 
 from quorate.data.database import Database
+from quorate.data.entries import checked_edits
 from quorate.data.run_command import run_command
 from quorate.data.session import Session as DataSession
-from quorate.data.types import checked_edits
 from quorate.values.elements.changes import (
     DELETE,
     EXCHANGE,

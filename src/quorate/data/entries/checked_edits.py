@@ -16,7 +16,7 @@ from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import registers_of
 from quorate.base.keyspace import is_same_bucket_epoch
 from quorate.base.steps import Divided
-from quorate.data.entries import text_of
+from quorate.data.entries.browsing import text_of
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible, read_modify_write

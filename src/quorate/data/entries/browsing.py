@@ -1,4 +1,4 @@
-"""Lists keys, and pages of a key of any type, for the dashboard. `data.types.checked_edits` changes them."""
+"""Lists keys, and pages of a key of any type, for the dashboard."""
 
 from __future__ import annotations
 

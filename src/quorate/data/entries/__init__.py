@@ -1,0 +1,1 @@
+"""Keys of any type, as the dashboard browses and edits them."""
