@@ -1,8 +1,8 @@
 """Each method of the Python client does what it says on each stored type, or raises `WrongType` and changes nothing."""
 
 import asyncio
-import contextvars
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -202,7 +202,8 @@ def test_a_transaction_runs_again_if_a_key_that_it_has_read_without_tx_changes(d
     def order(tx):
         seen.append(bucket.map("prices")["tea"])
         if len(seen) == 1:
-            contextvars.Context().run(bucket.map("prices").put, "tea", 2)
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(bucket.map("prices").put, "tea", 2).result()
         tx.bucket("types-none").put("paid", seen[-1])
 
     db.transaction(order)

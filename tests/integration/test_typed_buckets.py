@@ -1,10 +1,10 @@
 """Typed buckets of both Python clients, on a real node, and as mypy sees them."""
 
-import contextvars
 import pickle
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
@@ -322,7 +322,8 @@ def test_a_transactions_update_keeps_a_keys_own_ttl_and_restarts_the_buckets(sha
         for key in [*ttls, *ttls]:
             tx.bucket(name).update(key, lambda count: count + 1)
         if conflicts_first and len(runs) == 1:
-            contextvars.Context().run(bucket.put, "other", 1)
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(bucket.put, "other", 1).result()
 
     with quorate.connect(shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         bucket = db.bucket(name)

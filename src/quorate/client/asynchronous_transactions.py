@@ -15,7 +15,7 @@ from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.calls import Calls, document
 from quorate.client.indexed_writes import codec_for_write
 from quorate.client.policy.pauses import TransactionTime
-from quorate.client.running_transaction import RUNNING_TRANSACTION, let_threads_inherit_transactions
+from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
 from quorate.client.values import Codec, Got, encode_value, got_of_reply, refuse_collection
@@ -287,7 +287,6 @@ Function = Callable[[Transaction], Coroutine[Any, Any, T]]
 async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float | None) -> T:
     """Run `function` and commit its writes, repeating both after a conflict. Implements `Client.transaction`."""
     time = TransactionTime(monotonic() * 1000, None if timeout_ms is None else commands.check_timeout(timeout_ms))
-    let_threads_inherit_transactions()
     snapshot: Replies | None = None
     while True:
         transaction = Transaction(calls, time, snapshot or {})

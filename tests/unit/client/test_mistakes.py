@@ -2,12 +2,10 @@
 
 import asyncio
 import json
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import Context
+from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
 from datetime import timedelta
 from itertools import pairwise
-from threading import Event, Thread
 
 import pytest
 
@@ -260,52 +258,3 @@ def test_another_thread_joins_a_transaction_through_tx(cluster):
         db.transaction(lambda tx: pool.submit(tx.bucket("stock").update, "tea", str).result())
     (commit,) = sent_writes(cluster)
     assert checked_keys(commit) == [b"stock:tea"]
-
-
-def in_new_thread(work):
-    outcome = Future()
-
-    def run():
-        try:
-            outcome.set_result(work())
-        except quorate.CallerError as error:
-            outcome.set_exception(error)
-
-    Thread(target=run).start()
-    return outcome
-
-
-@pytest.mark.parametrize("uses_pool", [False, True])
-def test_a_thread_that_a_transaction_starts_cannot_bypass_it(cluster, uses_pool):
-    with quorate.connect(cluster.seeds, timeout_ms=20_000) as db, ThreadPoolExecutor(1) as pool:
-        start, stock = pool.submit if uses_pool else in_new_thread, db.bucket("stock")
-
-        def buy(tx):
-            start(lambda: stock.get("tea")).result()
-            with pytest.raises(quorate.CallerError, match=r"tx\.bucket"):
-                start(lambda: stock.put("milk", 1)).result()
-            tx.bucket("stock").put("paid", 1)
-
-        db.transaction(buy)
-    (commit,) = sent_writes(cluster)
-    assert checked_keys(commit) == [b"stock:tea"]
-
-
-def test_independent_threads_write_while_a_transaction_runs_and_after_it_has_failed(cluster):
-    with quorate.connect(cluster.seeds, timeout_ms=20_000) as db, ThreadPoolExecutor(1) as pool:
-        stock, has_ended, lasting = db.bucket("stock"), Event(), []
-
-        def fail(tx):
-            pool.submit(str).result()  # This starts the pool's thread.
-            Context().run(pool.submit, stock.put, "pooled", 1).result()
-            Context().run(in_new_thread, lambda: stock.put("young", 1)).result()
-            lasting.append(in_new_thread(lambda: has_ended.wait() and stock.put("lasting", 1)))
-            raise KeyError
-
-        try:
-            with pytest.raises(KeyError):
-                db.transaction(fail)
-        finally:
-            has_ended.set()
-        lasting[0].result()
-    assert [one[1] for one in sent_writes(cluster)] == [b"stock:pooled", b"stock:young", b"stock:lasting"]
