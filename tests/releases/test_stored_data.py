@@ -13,8 +13,9 @@ import redis
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, MIGRATING_LEVEL, UPGRADE_ADVICE
 from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
+from tests.releases.contents.level_15 import History
 from tests.releases.deployment import COMMAND_TIMEOUT_S
-from tests.releases.installed import CURRENT, EIGHTH, FIRST, SEVENTH
+from tests.releases.installed import CURRENT, EIGHTH, FIRST, PREVIOUS, SEVENTH
 from tests.releases.origins import CLUSTER_ORIGINS, Origin
 from tests.support.processes.settled import eventually
 
@@ -183,6 +184,29 @@ def test_this_version_reads_the_data_directories_exports_and_backups_of_each_rel
         check_safe_defaults(nodes)
         contents.check_data(nodes)
         contents.check_changes(nodes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", [(), ("--key-file", "history.key")], ids=["plain", "encrypted"])
+def test_a_lost_cluster_of_the_previous_release_is_restored_whole_from_its_history(nodes, key):
+    """The backup is empty, so all data comes from the old release's segments."""
+    folder = nodes.path / "backups"
+    nodes.found(PREVIOUS, 3)
+    nodes.run(PREVIOUS, "backup", "new-key", "history.key")
+    nodes.run(PREVIOUS, "backup", folder, "--history", *key)
+    contents = Contents(nodes, PREVIOUS, without=History)
+    contents.renew(nodes)
+    nodes.run(PREVIOUS, "backup", "stop-history")
+    nodes.stop(kill=True)
+    shutil.rmtree(nodes.path / "data")
+
+    nodes.found(CURRENT, 1)
+    if key:
+        nodes.environment["QUORATE_BACKUP_KEY_FILE"] = key[1]
+    contents.check_backup(nodes, folder)
+    nodes.run(CURRENT, "restore", folder)
+    contents.check(nodes)
+    contents.check_changes(nodes)
 
 
 @pytest.mark.slow

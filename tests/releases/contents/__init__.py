@@ -66,9 +66,12 @@ CONFLICTS_NONE_SAMPLES = [
 
 
 class Contents:
-    """Sample data of every feature. The constructor stores it with `release`, and the `check` methods verify it."""
+    """Sample data of every feature. The constructor stores it with `release`, and the `check` methods verify it.
 
-    def __init__(self, nodes: Deployment, release: Release) -> None:
+    It leaves out the feature `without`.
+    """
+
+    def __init__(self, nodes: Deployment, release: Release, without: type | None = None) -> None:
         self.configure(nodes, release)
         self.has_types = nodes.attempt(release, "bucket", "set", "locks", "conflicts=none").returncode == 0
         """False for the first release, which had only plain values: no types, no users and no backups."""
@@ -86,7 +89,9 @@ class Contents:
                     for write in writes:
                         db.execute_command(*write.format(key).split())
         level = nodes.level()
-        self._stored_features = [subject() for subject in STORED_FEATURES if level >= subject.level]
+        self._stored_features = [
+            subject() for subject in STORED_FEATURES if level >= subject.level and subject is not without
+        ]
         for subject in self._stored_features:
             subject.store(nodes, release)
 
