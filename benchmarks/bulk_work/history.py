@@ -2,12 +2,16 @@
 
     python -m benchmarks.bulk_work.history cost [--writes 20000] [--rounds 3] [--as-redis]
     python -m benchmarks.bulk_work.history replay [--writes 3600000]
+    python -m benchmarks.bulk_work.history diff [--writes 60000] [--keys 1000000]
 
 `cost` alternates between two clusters of three nodes, of which one keeps an encrypted history in a folder. It adds the
 processor time of the shippers to that of the nodes. Values are random hexadecimal digits, so they compress to half.
 
 `replay` times `quorate restore --to --dry-run` on a history of three nodes, each with 1,000 writes of 100 bytes in each
 second. That includes reading all records once. The segments are generated, because writing them would take an hour.
+
+`diff` changes `--writes` random keys of a bucket, as fast as it can. It times `quorate diff` of that window, and then a
+restore of all keys into a new cluster. Both have three nodes.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ from quorate.storage.envelope import digest_of, pack
 PIPELINE = 32
 KEYS = 1_000_000
 WRITES_PER_S = 1_000
+FIGURES = ["time", "processor time", "peak memory"]
 WORKLOADS = {
     "`SET`, 100 bytes": lambda number: ("SET", f"key{number}", os.urandom(50).hex()),
     "`SET`, 1 KB": lambda number: ("SET", f"key{number}", os.urandom(500).hex()),
@@ -50,8 +55,9 @@ WORKLOADS = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("what", choices=["cost", "replay"])
+    parser.add_argument("what", choices=["cost", "replay", "diff"])
     parser.add_argument("--writes", type=int)
+    parser.add_argument("--keys", type=int, default=KEYS)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--as-redis", action="store_true")
     options = parser.parse_args()
@@ -61,7 +67,10 @@ def main() -> None:
             measure_replay(cluster, Path(folder), options.writes or 3_600 * WRITES_PER_S)
             return
         with installed_cluster(sys.executable, 3, *flags) as plain:
-            measure_cost(plain, cluster, Path(folder), options.writes or 20_000, options.rounds)
+            if options.what == "diff":
+                measure_diff(plain, cluster, Path(folder), options.keys, options.writes or 60 * WRITES_PER_S)
+            else:
+                measure_cost(plain, cluster, Path(folder), options.writes or 20_000, options.rounds)
 
 
 def measure_cost(plain: InstalledCluster, cluster: InstalledCluster, folder: Path, writes: int, rounds: int) -> None:
@@ -116,20 +125,49 @@ def measure_replay(cluster: InstalledCluster, folder: Path, writes: int) -> None
     cluster.command("backup", str(folder), "--history")
     cluster.command("backup", "stop-history")
     generate_segments(folder, writes // WRITES_PER_S)
-    restore = ["restore", str(folder), "--to", "latest", "--dry-run", "--json", "--node", cluster.addresses[0]]
+    output, figures = run_timed(cluster, "restore", str(folder), "--to", "latest", "--dry-run", "--json")
+    say_table(["writes", "restored", *FIGURES], [[f"{writes:,}", json.dumps(json.loads(output)["buckets"]), *figures]])
+
+
+def measure_diff(empty: InstalledCluster, cluster: InstalledCluster, folder: Path, keys: int, writes: int) -> None:
+    def product(number: int, price: int) -> str:
+        return json.dumps({"id": f"p{number}", "price": price, "stock": 50, "note": os.urandom(25).hex()})
+
+    def next_second() -> str:
+        time.sleep(1.3 - time.time() % 1)
+        return str(int(time.time()))
+
+    rows, backups = folder / "products.jsonl", str(folder / "backups")
+    with rows.open("w") as file:
+        file.writelines(f"{product(number, 1 + number)}\n" for number in range(keys))
+    cluster.command("bucket", "load", "products", str(rows), "--key", "id", "--yes")
+    cluster.command("backup", backups, "--history")
+    start = next_second()
+    with Redis.from_url(f"redis://{cluster.addresses[0]}") as client, client.pipeline(transaction=False) as pipeline:
+        for number in random.sample(range(keys), writes):
+            pipeline.set(f"products:p{number}", product(number, 0))
+            if len(pipeline) == PIPELINE:
+                pipeline.execute()
+        pipeline.execute()
+    end = next_second()
+    archive_now(cluster)
+    output, diff = run_timed(cluster, "diff", backups, "--bucket", "products", "--written-between", start, end)
+    assert output.count(b"\n") == writes + 1
+    restore = run_timed(empty, "restore", backups, "--to", start)[1]
+    say_table(["command", *FIGURES], [[f"diff of {writes:,} keys", *diff], [f"restore of {keys:,} keys", *restore]])
+
+
+def run_timed(cluster: InstalledCluster, *arguments: str) -> tuple[bytes, list[str]]:
+    """Run a command, and return its output and its `FIGURES`."""
     began_s = time.monotonic()
-    with subprocess.Popen([*cluster.program, *restore], stdout=subprocess.PIPE) as process:
-        plan = json.loads(process.stdout.read())
-        usage = os.wait4(process.pid, 0)[2]
+    command = [*cluster.program, *arguments, "--node", cluster.addresses[0]]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        output = process.stdout.read()
+        _, status, usage = os.wait4(process.pid, 0)
+    if status:
+        raise SystemExit(f"`quorate {arguments[0]}` failed")
     cpu, seconds = usage.ru_utime + usage.ru_stime, time.monotonic() - began_s
-    row = [
-        f"{writes:,}",
-        json.dumps(plan["buckets"]),
-        f"{seconds:.0f} s",
-        f"{cpu:.0f} s",
-        f"{usage.ru_maxrss // 1024} MiB",
-    ]
-    say_table(["writes", "restored", "time", "processor time", "peak memory"], [row])
+    return output, [f"{seconds:.1f} s", f"{cpu:.1f} s", f"{usage.ru_maxrss // 1024} MiB"]
 
 
 def generate_segments(folder: Path, seconds: int) -> None:
