@@ -68,7 +68,12 @@ def an_index_query_ignores_the_tails(patches: Patches) -> None:
     patches.replace(unapplied_terms, "_terms_of_record", lambda index, key, body: set())
 
 
-@mutant("A lookup takes the result of a round that was sent before it began.", ("index",), ONLY_TAGS, WHY_ONLY_TAGS)
+@mutant(
+    "A lookup takes the result of a round that was sent before it began.",
+    ("index",),
+    replace(ONLY_TAGS, seconds=6, nodes=3, faults=("slow link", "slow node", "reordering")),
+    f"{WHY_ONLY_TAGS}, and a round must outlast a write",
+)
 def a_lookup_joins_a_sent_round(patches: Patches) -> None:
     replies_by_range: dict[Any, list[Any]] = {}
 
@@ -108,8 +113,8 @@ def a_round_waits_for_one_range(patches: Patches) -> None:
 @mutant(
     "A replica that has lost its disk answers index queries as if it had all entries.",
     ("index",),
-    replace(ONLY_TAGS, seconds=20),
-    WHY_ONLY_TAGS,
+    replace(ONLY_TAGS, nodes=3, faults=("wipe", "bridge", "isolate")),
+    f"{WHY_ONLY_TAGS}, and another replica must lack a write",
 )
 def an_empty_disk_answers_an_index_query(patches: Patches) -> None:
     patches.replace(replica, "complete", lambda node, scanner, build, stored, asked, is_local: asked)

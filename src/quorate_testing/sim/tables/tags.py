@@ -8,13 +8,14 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_17
 from quorate.data import indexes
 from quorate.data.fan_out import for_each
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.node.node import Node
 from quorate.values.indexes.declarations import ELEMENTS_MAX, Index, IndexChange
 from quorate.values.requests import PutRequest
@@ -45,26 +46,35 @@ class Tags:
 
     async def take_turn(self, rng: SeededRng) -> None:
         if len(self._certain) >= TAGGED_KEYS_MAX:
-            await self._untag(rng, rng.choice(list(self._certain)))
-        else:
-            await self._tag(rng)
-        await self.query(rng)
-
-    async def _tag(self, rng: SeededRng) -> None:
+            key = rng.choice(list(self._certain))
+            del self._certain[key]
+            await self._ports.perform(rng, f"untag {key!r}", partial(self._untag, key))
         key, tags = b"k%d" % next(self._table.numbers), rng.sample(TAGS, 1 + rng.below(2))
         self._written[key] = self._possible[key] = tags
-        if await self._put(rng, key, [*["z"] * ELEMENTS_MAX * rng.chance(OVERSIZED_SHARE), *tags]):
+        padding = ["z"] * ELEMENTS_MAX * rng.chance(OVERSIZED_SHARE)
+        await self._ports.perform(rng, f"tag {key!r} {tags}", partial(self._tag_between_queries, key, padding))
+        await self.query(rng)
+
+    async def _tag_between_queries(self, key: bytes, padding: list[str], session: Session, node: Node) -> None:
+        """Query a tag during the write, and again after it. The first query's round may then still be in flight."""
+        tags = self._written[key]
+        query = partial(self._check_query, session, node, indexes.Query(BUCKET, "tags", tags[0].encode()))
+
+        async def tag_and_query() -> None:
+            await self._put(session, key, [*padding, *tags])
             self._certain[key] = tags
+            await query()
 
-    async def _untag(self, rng: SeededRng, key: bytes) -> None:
-        del self._certain[key]
-        if await self._put(rng, key, []):
-            del self._possible[key]
+        steps: list[Callable[[], Operation[None]]] = [query, tag_and_query]
+        await for_each(session, steps, lambda step: step())
 
-    async def _put(self, rng: SeededRng, key: bytes, tags: list[str]) -> bool:
-        request = PutRequest(BUCKET, key, json.dumps({"tags": tags}).encode())
-        result = await self._ports.perform(rng, f"tag {key!r} {tags[-2:]}", lambda session, _: session.put(request))
-        return result is not None
+    async def _untag(self, key: bytes, session: Session, node: Node) -> None:
+        await self._put(session, key, [])
+        del self._possible[key]
+
+    async def _put(self, session: Session, key: bytes, tags: list[str]) -> None:
+        await session.put(PutRequest(BUCKET, key, json.dumps({"tags": tags}).encode()))
+        self._table.count("put ok")
 
     async def query(self, rng: SeededRng) -> bool:
         """Send several queries to one node together. Returns False if one has failed."""

@@ -5,13 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from hiredis import ReplyError
 
 from quorate.base.feature_level import LEVEL_0_16
 from quorate.node.queries.indexes import collector, replica
 from quorate.node.queries.indexes.messages import CollectAsk, IndexAsk, IndexReply
+from tests.support.clusters.conversion_cluster import converted_cluster
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.protocols.cluster_client import ClusterClient, call, server_of
 from tests.support.scenarios.indexed_bucket import KEYS, create_index, fill_bucket, put, until_ready
+from tests.support.scenarios.planted_bugs import caught
 
 WORKERS = [f"h{host}.{worker}" for host in (1, 2, 3) for worker in (1, 2)]
 
@@ -76,12 +79,34 @@ def test_a_query_does_not_join_a_round_that_was_sent_and_waits_only_briefly_for_
         isinstance(message, IndexReply) and len(asks(cluster)) < 2 and 90
     )
     early = send_query(cluster, 99)
-    cluster.run_until(lambda: cluster.count_sent(IndexReply) > 0)
+    cluster.world.run(5)
+    assert len(asks(cluster)) == 1 and not early.has_reply()
     began_ms = cluster.world.now_ms
     put(cluster, "new", 99)
     assert send_query(cluster, 99).reply()[1] == [b"new"]
     assert cluster.world.now_ms - began_ms < 60
     assert early.reply()[1] == []
+
+
+def test_an_empty_disk_does_not_count_as_an_answer() -> None:
+    cluster = converted_cluster(3, conflicts="none", anti_entropy=True)
+    create_index(cluster)
+    cluster.drops = lambda sender, target, message: 2 in (sender, target)
+    cluster.world.run(3_000)
+    assert put(cluster, "k", 1) == b"OK"
+    cluster.wipe(3)
+    cluster.drops = lambda sender, target, message: 1 in (sender, target)
+    cluster.come_back(3)
+    cluster.world.run(3_000)
+    assert isinstance(call(cluster, "KV.QUERY", "b", "n", "EQ", 1, node=2), ReplyError)
+
+
+@pytest.mark.sources
+def test_the_scenarios_notice_their_planted_bugs() -> None:
+    with caught("a-lookup-joins-a-sent-round"):
+        test_a_query_does_not_join_a_round_that_was_sent_and_waits_only_briefly_for_it()
+    with caught("an-empty-disk-answers-an-index-query"):
+        test_an_empty_disk_does_not_count_as_an_answer()
 
 
 def test_a_silent_collector_delays_only_the_first_queries() -> None:
