@@ -172,7 +172,7 @@ def test_creating_an_index_that_finds_no_key_warns(shared_cluster: Cluster, capl
         goods.put("tea", {"name": "Tea", "tags": ["sale"], "maker": {"id": 1}})
         goods.index("name").create()
         goods.index("tags").create()
-        assert [hit.key for hit in goods.index("tags").query("sale")] == ["tea"]
+        assert [key for key, _ in goods.index("tags").query("sale")] == ["tea"]
         assert not caplog.messages
         goods.index("maker").create()
         assert len(caplog.messages) == 1

@@ -25,7 +25,10 @@ def check(nodes: Deployment, expected: list[str]) -> None:
     def query(node: int) -> None:
         with nodes.redis(node) as db:
             for bounds in (("EQ", "red"), ("TEXT",)):
-                keys = db.execute_command("KV.QUERY", "posts", "tags", *bounds)[1]
+                cursor, keys = db.execute_command("KV.QUERY", "posts", "tags", *bounds)
+                while cursor:  # A page has a time limit.
+                    cursor, more = db.execute_command("KV.QUERY", "posts", "tags", *bounds, "CURSOR", cursor)
+                    keys += more
                 assert sorted(key.decode() for key in keys) == expected
 
     with ThreadPoolExecutor(12) as pool:

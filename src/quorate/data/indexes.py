@@ -33,14 +33,7 @@ from quorate.data.session import Failed, Session, size_of
 from quorate.data.typed import typed_reads
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Sibling
-from quorate.interface.index_queries import (
-    OVERSIZED_RANGE,
-    TERM_BYTES_MAX,
-    EntriesPage,
-    EntriesRequest,
-    Entry,
-    IndexRange,
-)
+from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, Entry, IndexRange
 from quorate.interface.store import KeysPage, Store
 from quorate.values.indexes.declarations import ELEMENTS_MAX, OVERSIZED_BYTES_MAX, OVERSIZED_TERM, Index, find_index
 from quorate.values.indexes.numeric_ranges import NumericRange, number_in, numeric_range
@@ -377,8 +370,8 @@ class IndexWalk:
         limit = min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX)
         self._unread_entries = await self._ask_replicas(span, limit)
         self._request = replace(self._request, limit=limit)
-        if is_first and self._unread_entries.has_oversized:
-            await self._read_oversized()
+        if is_first and self._unread_entries.oversized is not None:
+            await self._read_oversized(self._unread_entries.oversized)
 
     async def _ask_replicas(self, span: IndexRange, limit: int) -> EntriesPage:
         session, clock, age_ms = self._session, self._session.database.clock, 0
@@ -393,18 +386,18 @@ class IndexWalk:
         self._request = replace(self._request, members=listed.members)
         return listed
 
-    async def _read_oversized(self) -> None:
+    async def _read_oversized(self, listed: EntriesPage) -> None:
         """Read the keys whose arrays are too long for entries, because any of them may be a hit."""
-        rest: IndexRange | None = OVERSIZED_RANGE
-        while rest is not None:
-            listed = await self._ask_replicas(rest, LIST_PAGE_KEYS_MAX)
+        while True:
             for first in range(0, len(listed.entries), FIRST_BATCH_KEYS):
                 _, hits = await self._read_batch(listed.entries[first : first + FIRST_BATCH_KEYS])
                 self._early_hits += hits
                 if self._oversized_bytes > OVERSIZED_BYTES_MAX:
                     return
                 await self._session.pause()
-            rest = listed.rest
+            if listed.rest is None:
+                return
+            listed = await self._ask_replicas(listed.rest, LIST_PAGE_KEYS_MAX)
 
     async def _read_batch(self, entries: list[Entry]) -> tuple[list[Entry], list[Hit]]:
         """Read the keys of the first `entries`. Return those entries, and their hits.

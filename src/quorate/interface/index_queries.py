@@ -77,8 +77,9 @@ class EntriesPage(msgspec.Struct, frozen=True):
     members: Sequence[int] = ()
     """The members whose answers were merged into this page."""
     incomplete: bool = False
-    has_oversized: bool = False
-    """True if `OVERSIZED_RANGE` may have entries. Any of those keys may belong in the requested range."""
+    oversized: EntriesPage | None = None
+    """The first page of `OVERSIZED_RANGE`, unless it is empty. Any of its keys may belong in the requested range. Each
+    replica lists both ranges in one step, so a key whose array grows or shrinks is in one of them."""
 
 
 def merge_entry_lists(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:

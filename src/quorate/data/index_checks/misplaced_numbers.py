@@ -58,7 +58,7 @@ class NumberSearch:
                 page: EntriesPage = await self._session.ask(self._node.indexes.entries, request)
                 terms = list(dict.fromkeys([term for term, _ in page.entries]))
                 await self._check_terms(terms, checks_order)
-                if page.has_oversized:
+                if page.oversized is not None:
                     return False  # The numbers in those arrays have no entries.
                 if page.rest is None:
                     return True

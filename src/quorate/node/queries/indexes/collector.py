@@ -1,7 +1,8 @@
 """Lets the concurrent queries of a host share their requests to the replicas.
 
-A worker passes the first lookup of a page to its host's *collector*, the lowest-numbered healthy worker. The collector
-has one *round* in flight for each index. A round sends all waiting ranges to the replicas, in one message to each.
+A worker passes the first lookup of a page to its *collector*: the lowest-numbered healthy one among up to
+`WORKERS_PER_COLLECTOR` workers of its host. The collector has one *round* in flight for each index. A round sends all
+waiting ranges to the replicas, in one message to each.
 
 Invariant: a lookup never joins a round that was sent. So each replica reads its index after the query has begun, and
 the query sees every write that was acknowledged before.
@@ -37,6 +38,8 @@ from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.lookup import IndexLookup
 from quorate.node.queries.indexes.messages import ROUND_RANGES_MAX, CollectAsk, CollectReply
 
+WORKERS_PER_COLLECTOR: Final = 8
+"""A collector for more workers would save messages, but its core would limit the host's queries."""
 ROUND_BYTES_MAX: Final = 256 * KIB
 """A round is sent immediately when its ranges have this size, or number `ROUND_RANGES_MAX`."""
 LATE_ROUND_MS: Final = 10
@@ -106,7 +109,8 @@ class Collector(Component):
         if self._ports.clock.monotonic_ms() < self._bypass_until_ms:
             return own
         own_host = hosts.get(own)
-        for member in sorted([member for member, host in hosts.items() if host == own_host and member < own]):
+        earlier = sorted([member for member, host in hosts.items() if host == own_host and member < own])
+        for member in earlier[len(earlier) // WORKERS_PER_COLLECTOR * WORKERS_PER_COLLECTOR :]:
             if peers.connected(member) and not peers.has_stopped(member) and member not in peers.detector.slow:
                 return member
         return own
@@ -128,12 +132,14 @@ class Collector(Component):
             self._bypass_until_ms = self._ports.clock.monotonic_ms() + BYPASS_MS
         if reply is None or reply.status != Status.OK:
             return None
-        return EntriesPage(reply.entries, reply.rest, reply.members, has_oversized=reply.has_oversized)
+        oversized = None if reply.oversized is None else EntriesPage(*reply.oversized)
+        return EntriesPage(reply.entries, reply.rest, reply.members, oversized=oversized)
 
     def _on_collect_ask(self, member: int, ask: CollectAsk, age_ms: float) -> None:
         def reply(page: Outcome) -> None:
             if isinstance(page, EntriesPage):
-                found = CollectReply(ask.id, Status.OK, page.entries, page.rest, list(page.members), page.has_oversized)
+                oversized = None if page.oversized is None else (page.oversized.entries, page.oversized.rest)
+                found = CollectReply(ask.id, Status.OK, page.entries, page.rest, list(page.members), oversized)
             else:
                 found = CollectReply(ask.id, Status.NOT_READY)
             self._peers.send(member, found)

@@ -7,6 +7,7 @@ incomplete.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import isqrt
 from typing import Final
 
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
@@ -16,7 +17,8 @@ from quorate.net.messages import PeerMessage
 from quorate.node.common.context import NodeContext
 
 SPARE_ENTRIES: Final = 16
-"""Each member is asked for this many entries beyond its proportional share of a page."""
+"""Each member is asked for this many entries beyond its proportional share of a page, and two standard deviations.
+One member with more entries than it was asked for costs another request to all."""
 
 
 class Layout:
@@ -55,7 +57,8 @@ class Layouts:
 
 def share_of(limit: int, partitions: int, partition_count: int) -> int:
     """Return how many entries of a page of `limit` to ask from a member with so many of the `partitions`."""
-    return min(limit, limit * partitions // partition_count + SPARE_ENTRIES)
+    expected = limit * partitions // partition_count
+    return min(limit, expected + 2 * isqrt(expected) + SPARE_ENTRIES)
 
 
 def by_preference(node: NodeContext, members: Iterable[int]) -> list[int]:

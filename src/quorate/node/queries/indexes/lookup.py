@@ -19,7 +19,14 @@ from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.answers import Answers
 from quorate.dynamo.ring.view import BucketView
-from quorate.interface.index_queries import EntriesPage, EntriesRequest, Entry, IndexRange, merge_entry_lists
+from quorate.interface.index_queries import (
+    OVERSIZED_RANGE,
+    EntriesPage,
+    EntriesRequest,
+    Entry,
+    IndexRange,
+    merge_entry_lists,
+)
 from quorate.interface.store import partitions_of_segment
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
@@ -28,7 +35,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.cover import CoverGather, Layout, Layouts, by_preference, share_of, spare_members
 from quorate.node.queries.indexes.coverage import coverage_failure
 from quorate.node.queries.indexes.messages import IndexAsk, IndexReply, LocalIndexAsk
-from quorate.node.queries.indexes.replica import IndexReplica
+from quorate.node.queries.indexes.replica import OVERSIZED_ENTRIES_MAX, IndexReplica
 
 ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
@@ -172,5 +179,7 @@ def _merge_answers(
     first = [(reply.entries, reply.upto) for reply in replies.values()]
     pages = [merge_entry_lists(first, request.span, request.limit)]
     pages += [merge_entry_lists(lists.get(number, ()), *one) for number, one in enumerate(further[:answered])]
-    members, has_oversized = [*replies, *spare], any(reply.has_oversized for reply in replies.values())
-    return [EntriesPage(page.entries, page.rest, members, incomplete, has_oversized) for page in pages]
+    members, oversized = [*replies, *spare], None
+    if oversized_lists := [reply.oversized for reply in replies.values() if reply.oversized]:
+        oversized = merge_entry_lists(oversized_lists, OVERSIZED_RANGE, OVERSIZED_ENTRIES_MAX)
+    return [EntriesPage(page.entries, page.rest, members, incomplete, oversized) for page in pages]

@@ -34,8 +34,8 @@ class IndexReply(PeerReply, frozen=True, tag=131, omit_defaults=True):
     are set since level 16."""
     has_arrays: bool = False
     """True if the sender has seen an array in the indexed field."""
-    has_oversized: bool = False
-    """See `EntriesPage.has_oversized`."""
+    oversized: tuple[_Entries, Place] | None = None
+    """`entries` and `upto` for `EntriesPage.oversized`."""
     further: Annotated[list[tuple[Small, _Entries, Place]], Meta(max_length=ROUND_RANGES_MAX)] = []
     """(position in `IndexAsk.further`, entries, upto) for each further range that is not empty."""
     further_answered: Small = 0
@@ -68,7 +68,7 @@ class CollectReply(PeerReply, frozen=True, tag=138):
     entries: _Entries = []
     rest: IndexRange | None = None
     members: Annotated[list[Count], Meta(max_length=MEMBERS_MAX)] = []
-    has_oversized: bool = False
+    oversized: tuple[_Entries, IndexRange | None] | None = None
 
 
 class CollectAsk(PeerRequest, frozen=True, tag=137):

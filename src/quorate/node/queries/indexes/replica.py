@@ -24,6 +24,8 @@ from quorate.storage.scans import ScanSlice
 
 PRUNED_ENTRIES_MAX: Final = 256
 """Maximum entries in a reply if the replica also checks them for expired keys, which costs one read each."""
+OVERSIZED_ENTRIES_MAX: Final = 64
+"""Every reply repeats up to this many entries of oversized arrays. A query must ask for the others."""
 ROUND_ENTRIES_MAX: Final = 8_192
 """A replica stops listing further ranges at its share of this many entries. That bounds the collector's merge."""
 
@@ -94,6 +96,7 @@ class IndexReplica(Component):
             entries = self._index_entries.without_expired(build, question.bucket, entries)
         further, answered = self._list_further(question, build, wanted)
         lists_arrays = build.has_element_terms and self._view.level >= LEVEL_0_17
+        oversized = list_entries(OVERSIZED_RANGE, OVERSIZED_ENTRIES_MAX) if lists_arrays and partitions else ([], b"")
         return IndexReply(
             question.id,
             Status.OK,
@@ -103,7 +106,7 @@ class IndexReplica(Component):
             building=build.partitions_with_scalars(count) < count,
             covers_arrays=lists_arrays and build.covers_arrays,
             has_arrays=lists_arrays and build.has_arrays,
-            has_oversized=lists_arrays and any(list_entries(OVERSIZED_RANGE, 1)),
+            oversized=oversized if any(oversized) else None,
             further=further,
             further_answered=answered,
         )

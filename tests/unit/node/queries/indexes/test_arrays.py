@@ -13,6 +13,7 @@ from hiredis import ReplyError
 from quorate.base.feature_level import LEVEL_0_16
 from quorate.data import indexes
 from quorate.interface.calls.members import Levels
+from quorate.node.queries.indexes import entries, replica
 from quorate.node.queries.indexes.builds import IndexBuild
 from quorate.values.indexes import terms
 from quorate.values.indexes.declarations import ELEMENTS_MAX
@@ -60,12 +61,24 @@ def test_a_key_with_several_spellings_of_a_number_is_returned_once(limit: int) -
 
 def test_an_oversized_array_gets_one_entry_and_is_still_found() -> None:
     cluster = indexed({"long": list(range(ELEMENTS_MAX + 1)), "x": [5], "y": [2_000]}, "NUMBER")
-    cluster.world.run(2_000)
+    cluster.world.run(100)
     assert len(index_rows(cluster)) == 2 * 3 * 3
     assert query_all_pages(cluster, "EQ", ELEMENTS_MAX) == ["long"]
     assert query_all_pages(cluster, "EQ", 2_000) == ["y"]
     assert query_all_pages(cluster, "LIMIT", 1) == ["long", "x", "y"]
     assert query_all_pages(cluster, "REV", "LIMIT", 1) == ["y", "long", "x"]
+
+
+@pytest.mark.sources
+def test_oversized_arrays_need_no_second_listing_unless_they_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    long = [0] * (ELEMENTS_MAX + 1)
+    cluster = indexed({"x": long, "y": long, "z": [0]}, "NUMBER")
+    with monkeypatch.context() as patch:
+        patch.setattr(entries.RecentRemovals, "reaches_back", lambda *arguments: False)  # As after a restart.
+        assert query_all_pages(cluster, "EQ", 0) == ["x", "y", "z"]
+    cluster.world.run(5_000)
+    monkeypatch.setattr(replica, "OVERSIZED_ENTRIES_MAX", 1)
+    assert query_all_pages(cluster, "EQ", 0) == ["x", "y", "z"]
 
 
 def test_a_text_index_does_not_silently_miss_the_numbers_of_an_oversized_array() -> None:

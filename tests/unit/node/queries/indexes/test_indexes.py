@@ -130,7 +130,7 @@ def test_an_index_query_finds_a_key_that_moves_backwards_between_pages(
 ) -> None:
     """If the replicas no longer have the key's former index entry, the page ends before its second listing."""
     monkeypatch.setattr(entries, "KEPT_BYTES_MAX", remembered_bytes)
-    monkeypatch.setattr(cover, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
+    monkeypatch.setattr(cover, "SPARE_ENTRIES", -118)  # Each listing has at most three entries.
     cluster = MembershipCluster(3)
     create_index(cluster)
     for number, key in enumerate(KEYS[:5], start=1):
