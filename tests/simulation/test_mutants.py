@@ -68,6 +68,7 @@ SEEDS_BY_MUTANT = {
     "a-write-names-no-operation": 120_032,
     "acknowledge-one-replica-early": 120_002,
     "an-abort-does-not-write-the-primary": 120_013,
+    "an-empty-disk-answers-an-index-query": 1,
     "an-increment-is-handed-to-two-nodes": 120_008,
     "an-increment-replaces-the-sum-of-another-node": 120_002,
     "an-orphan-always-runs-again": 120_008,
