@@ -173,8 +173,8 @@ async def count(session: Session, node: Store, database: int) -> int:
         sizes = await steps.Wait[ClusterSizes | None](partial(node.admin.cluster_sizes, among=among))
         counted = 0 if sizes is None else sizes.without(node.gate.table_buckets()).database(database).keys
         is_counted = sizes is not None and not sizes.is_estimate
-        if is_counted and counted > LISTED_KEYS_MAX:
-            return counted
+        if is_counted and (listed or counted > LISTED_KEYS_MAX):
+            return max(counted, listed)
         listed += await _count_for_a_while(session, pages)
         if not pages.has_ended and (is_counted or counted > LISTED_KEYS_MAX):
             return max(counted, listed)
