@@ -28,6 +28,8 @@ LIMITED_BY_THE_FRAME = [
     "OldStep.keys",
     "Promise.entries",
     "Accept.entries",
+    "EditedAccept.entries",
+    "EditedAccept.edited",
     "Entry.records",
     "LoggedPublication.parts",
     "GetResult.siblings",
