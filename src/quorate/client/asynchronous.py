@@ -21,7 +21,6 @@ from quorate.base.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.reply_codes import ReplyCode
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
 from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
@@ -30,7 +29,7 @@ from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.calls.batches import read_all, write_all
 from quorate.client.indexed_writes import codec_for_write
-from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
+from quorate.client.options import SEEDS_DEFAULT, TIMEOUT_DEFAULT_MS, connection_options, given_timeout, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.type_variables import Read, Written
@@ -341,6 +340,7 @@ class Bucket(Generic[Written, Read]):
                 )
             except CallerError as error:
                 raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
+            writes[key].queue_behind(len(writes) - 1)
         for key, value in values.items():
             if self._calls.read_collections.may_flatten(self._name, key, value, writer):
                 await self._refuse_flattening(key, timeout_ms)
@@ -823,7 +823,7 @@ class Connecting:
 def connect(
     seeds: str | Sequence[str] | None = SEEDS_DEFAULT,
     password: str | None = None,
-    timeout_ms: float = REQUEST_TIMEOUT_DEFAULT_MS,
+    timeout_ms: float = TIMEOUT_DEFAULT_MS,
     ssl: SSLContext | bool | None = None,
     user: str | None = None,
     region: str | None = None,
@@ -837,6 +837,8 @@ def connect(
     `seeds` can be a URL: "quorate://user:password@h1,h2:7401". Without `seeds`, the client reads the variables of the
     command line: QUORATE_NODE (by default 127.0.0.1:7401), QUORATE_USER, QUORATE_PASSWORD, QUORATE_TLS, QUORATE_CA and
     QUORATE_CERTIFICATE. With `direct`, it uses only the nodes in `seeds`, which forward what they do not store.
+
+    `timeout_ms` limits each call with its retries. Unless you set it, it grows for large values and in bursts.
 
     `user` defaults to the user `default`. In a cluster with several regions, `region` chooses the nodes to use, and
     defaults to the nearest.
@@ -854,6 +856,5 @@ def connect(
     addresses, login, tls = connection_options(seeds, user, password, ssl)
     # Hide the password, because test runners and error trackers show the local variables of a traceback.
     del seeds, password
-    timeout_ms = commands.check_timeout(timeout_ms)
-    make_calls = partial(AsyncCalls, addresses, login, timeout_ms, tls, region, bool(direct))
+    make_calls = partial(AsyncCalls, addresses, login, given_timeout(timeout_ms), tls, region, bool(direct))
     return Connecting(lambda: traced(make_calls(), tracing, trace_keys))

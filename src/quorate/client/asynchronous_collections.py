@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, ItemsView, Mapping
+from collections.abc import Callable, ItemsView, Iterable, Mapping
 from functools import partial
 from math import inf, isfinite, isnan
 from types import NoneType
@@ -23,7 +23,7 @@ from quorate.client.calls import Calls
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.values import Codec, Merging, encode_value
 from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
-from quorate.client.wire.protocol import Command, Safety, encode
+from quorate.client.wire.protocol import LARGE_BYTES, Command, LargeWrite, Safety, encode
 
 T = TypeVar("T")
 Number = int | float
@@ -99,13 +99,19 @@ class _TypedKey:
         except (TypeError, ValueError, AttributeError):
             raise PeerError(f"the node's reply to {command.verb} is malformed") from None
 
-    async def _run_counted_write(self, verb: str, arguments: list[bytes]) -> int:
-        """Run the write `verb`, and return the count in its reply. Without `arguments`, send nothing and return 0."""
-        return (
-            await self._run_command(self._build_command(verb, *arguments, safety=Safety.REPEATABLE), int)
-            if arguments
-            else 0
-        )
+    def _build_write(self, verb: str, encode_arguments: Callable[[], list[bytes]]) -> Command:
+        arguments = encode_arguments()
+        if (size_bytes := sum(map(len, arguments))) <= LARGE_BYTES:
+            return self._build_command(verb, *arguments, safety=Safety.REPEATABLE)
+        rest = self._build_command(verb, b"", safety=Safety.REPEATABLE)
+        return LargeWrite(rest, self._name, encode_arguments, size_bytes, arguments)
+
+    async def _run_counted_write(self, verb: str, items: Iterable[T], encode_item: Callable[[T], list[bytes]]) -> int:
+        """Run the write `verb`, and return the count in its reply. Without `items`, send nothing and return 0."""
+        if not (listed := list(items)):
+            return 0
+        command = self._build_write(verb, lambda: [part for item in listed for part in encode_item(item)])
+        return await self._run_command(command, int)
 
     async def _increment(self, verb: str, *field: bytes, amount: Number) -> Number:
         """Run INCRBY or HINCRBY, or its form for floats if the amount or the stored number has a fraction."""
@@ -181,8 +187,9 @@ class Map(_TypedKey):
 
     async def update(self, values: Mapping[Any, Any]) -> None:
         """Store several fields in one atomic write."""
-        pairs = [(_encode_member(field), _encode_field_value(self._codec, value)) for field, value in values.items()]
-        await self._run_counted_write("HSET", [part for pair in pairs for part in pair])
+        await self._run_counted_write(
+            "HSET", values.items(), lambda pair: [_encode_member(pair[0]), _encode_field_value(self._codec, pair[1])]
+        )
 
     async def increment(self, field: Key, amount: Number = 1) -> Number:
         """Add `amount` to the number in `field`, as a counter does, and return the new number."""
@@ -190,7 +197,7 @@ class Map(_TypedKey):
 
     async def remove(self, *fields: Key) -> int:
         """Remove `fields`, and return how many of them existed."""
-        return await self._run_counted_write("HDEL", [_encode_member(field) for field in fields])
+        return await self._run_counted_write("HDEL", fields, _encode_alone)
 
     async def contains(self, field: Key) -> bool:
         return await self._run_command(self._build_command("HEXISTS", _encode_member(field)), bool)
@@ -221,11 +228,11 @@ class Set(_TypedKey):
 
     async def add(self, *members: Key) -> int:
         """Add `members`, and return how many of them are new."""
-        return await self._run_counted_write("SADD", [_encode_member(member) for member in members])
+        return await self._run_counted_write("SADD", members, _encode_alone)
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._run_counted_write("SREM", [_encode_member(member) for member in members])
+        return await self._run_counted_write("SREM", members, _encode_alone)
 
     async def contains(self, member: Key) -> bool:
         return await self._run_command(self._build_command("SISMEMBER", _encode_member(member)), bool)
@@ -255,8 +262,9 @@ class SortedSet(_TypedKey):
 
     async def update(self, scores: Mapping[Any, Number]) -> None:
         """Store several scores in one atomic write."""
-        pairs = [(_encode_number(score), _encode_member(member)) for member, score in scores.items()]
-        await self._run_counted_write("ZADD", [part for pair in pairs for part in pair])
+        await self._run_counted_write(
+            "ZADD", scores.items(), lambda pair: [_encode_number(pair[1]), _encode_member(pair[0])]
+        )
 
     async def increment(self, member: Key, amount: Number = 1) -> float:
         """Add `amount` to the score of `member`, which starts at 0, and return the new score. Concurrent additions all
@@ -268,7 +276,7 @@ class SortedSet(_TypedKey):
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._run_counted_write("ZREM", [_encode_member(member) for member in members])
+        return await self._run_counted_write("ZREM", members, _encode_alone)
 
     async def rank(self, member: Key, reverse: bool = False) -> int | None:
         """Return the position of `member`, or None if it is absent. Position 0 has the lowest score, or with `reverse`
@@ -336,6 +344,10 @@ def _decode_field(codec: Codec | None, data: bytes) -> Any:
     text = key_text(data)
     found = _try_parse_json(text)
     return text if found is _NOT_JSON else found
+
+
+def _encode_alone(member: object) -> list[bytes]:
+    return [_encode_member(member)]
 
 
 def _encode_member(name: object) -> bytes:

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from urllib.parse import unquote
 
 from quorate.base.errors import CallerError
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.private_files import refuse_public_secret
-from quorate.client.wire.commands import seed_addresses
+from quorate.client.wire.commands import check_timeout, seed_addresses
 from quorate.client.wire.credentials import credentials
 
 if TYPE_CHECKING:
@@ -30,7 +31,17 @@ class NotGiven(str):
     """Marks a default value, to distinguish it from the same text passed as an argument."""
 
 
+class _NumberNotGiven(int):
+    """The same for a number."""
+
+
 SEEDS_DEFAULT: Final = NotGiven(f"127.0.0.1:{_PORT_DEFAULT}")
+TIMEOUT_DEFAULT_MS: Final = _NumberNotGiven(REQUEST_TIMEOUT_DEFAULT_MS)
+
+
+def given_timeout(timeout_ms: float) -> float | None:
+    """Return the time limit that the caller has set, if any. Raises `CallerError` if it is invalid."""
+    return None if timeout_ms is TIMEOUT_DEFAULT_MS else check_timeout(timeout_ms)
 
 
 def connection_options(

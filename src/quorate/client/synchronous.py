@@ -13,14 +13,13 @@ from types import GenericAlias, UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
 
 from quorate.base.errors import OutcomeUnknown
-from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client import asynchronous as aio
 from quorate.client import asynchronous_indexes as indexes
 from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
 from quorate.client.indexed_writes import codec_for_write
-from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
+from quorate.client.options import SEEDS_DEFAULT, TIMEOUT_DEFAULT_MS, connection_options, given_timeout, traced
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_locks import Lock
@@ -292,7 +291,7 @@ TypedBucket: TypeAlias = Bucket[Written, Written | None]
 def connect(
     seeds: str | Sequence[str] | None = SEEDS_DEFAULT,
     password: str | None = None,
-    timeout_ms: float = REQUEST_TIMEOUT_DEFAULT_MS,
+    timeout_ms: float = TIMEOUT_DEFAULT_MS,
     ssl: SSLContext | bool | None = None,
     user: str | None = None,
     region: str | None = None,
@@ -305,7 +304,7 @@ def connect(
     addresses, login, tls = connection_options(seeds, user, password, ssl)
     # Hide the password, because test runners and error trackers show the local variables of a traceback.
     del seeds, password
-    calls = SyncCalls(addresses, login, commands.check_timeout(timeout_ms), tls, region, bool(direct))
+    calls = SyncCalls(addresses, login, given_timeout(timeout_ms), tls, region, bool(direct))
     calls = traced(calls, tracing, trace_keys)
     calls.start()
     return Client(calls)

@@ -20,7 +20,7 @@ from quorate.base.members import Member
 from quorate.client.asynchronous_collections import Counter, Set
 from quorate.client.blocking import finish
 from quorate.client.policy.pauses import Pauses
-from quorate.client.policy.retries import Operation, RetryBudget
+from quorate.client.policy.retries import BURST_TIMEOUT_MS, Operation, RetryBudget
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import bucket_command, get_command, put_command, read_command
 from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
@@ -342,3 +342,28 @@ def test_an_error_gives_a_reason_once_with_all_nodes_that_gave_it() -> None:
         operation.next(TIMEOUT_MS)
     assert str(raised.value).count("no majority") == 1
     assert len(addresses) == 2 and all(address in str(raised.value) for address in addresses)
+
+
+@pytest.mark.parametrize(
+    ("is_limit_default", "in_flight", "waited_ms", "heard_ms", "limit_ms"),
+    [
+        (True, 100, 0, 5.0, BURST_TIMEOUT_MS),
+        (True, 0, 500, 5.0, BURST_TIMEOUT_MS),
+        (True, 0, 0, 5.0, TIMEOUT_MS),
+        (True, 100, 500, 0.0, TIMEOUT_MS),
+        (False, 100, 500, 5.0, TIMEOUT_MS),
+    ],
+    ids=["crowded", "queued", "alone", "silent cluster", "own limit"],
+)
+@pytest.mark.parametrize("kind", [FailureKind.TIMED_OUT, FailureKind.OVERLOADED])
+def test_the_default_time_limit_grows_once_in_a_burst_that_the_nodes_are_answering(
+    kind, is_limit_default, in_flight, waited_ms, heard_ms, limit_ms
+) -> None:
+    command = sample_put()
+    command.is_limit_default, command.waited_ms = is_limit_default, waited_ms
+    _, operation = start_operation(command)
+    node, attempt_ms = next_attempt(operation)
+    node.in_flight, node.heard_ms = in_flight, heard_ms
+    for now in (10.0, 20.0):
+        operation.failed(node, make_failure(kind), attempt_ms, now)
+    assert operation.remaining_ms(0.0) == limit_ms

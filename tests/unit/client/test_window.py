@@ -1,6 +1,7 @@
 """Large calls wait for room in bytes, and their time limit starts afterwards."""
 
 import asyncio
+import itertools
 import tracemalloc
 
 import pytest
@@ -94,12 +95,24 @@ def test_a_large_put_is_sent_like_a_small_one(value, options, monkeypatch):
     assert large == put(value, **options).payload(100, 5)
 
 
-@pytest.mark.parametrize("value", [bytes(MIB), "x" * MIB], ids=type)
-def test_queued_puts_hold_no_copies_and_end_if_the_cluster_is_silent(value):
+WRITES = {
+    "put": lambda bucket, key, value: bucket.put(key, value),
+    "map": lambda bucket, key, value: bucket.map(key).put("field", value),
+    "set": lambda bucket, key, value: bucket.set(key).add(value),
+}
+
+
+@pytest.mark.parametrize(
+    ("write", "value"),
+    [("put", bytes(MIB)), ("put", "ö" * MIB), ("put", bytearray(MIB)), ("map", "x" * MIB), ("set", "x" * MIB)],
+    ids=lambda one: one[:3] if isinstance(one, str) else type(one).__name__,
+)
+def test_queued_writes_hold_few_copies_and_end_if_the_cluster_is_silent(write, value):
     async def main(cluster):
         async with quorate.aio.connect(cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
             cluster.nodes[0].script = lambda _: NEVER_REPLY
-            puts = [db.bucket("b").put(f"k{number}", value, timeout_ms=60) for number in range(100)]
+            db._calls.timeout_ms = 60
+            puts = [WRITES[write](db.bucket("b"), f"k{number}", value) for number in range(150)]
             return await asyncio.gather(*puts, return_exceptions=True)
 
     with FakeCluster(1) as cluster:
@@ -111,7 +124,7 @@ def test_queued_puts_hold_no_copies_and_end_if_the_cluster_is_silent(value):
             tracemalloc.stop()
     assert {type(one) for one in errors} <= {quorate.OutcomeUnknown, quorate.Unavailable}
     assert type(errors[-1]) is quorate.Unavailable
-    assert peak_bytes < 60 * MIB
+    assert peak_bytes < 90 * MIB
 
 
 @pytest.mark.parametrize("is_async", [True, False])
@@ -128,3 +141,48 @@ def test_a_read_that_fails_in_an_unexpected_flood_of_replies_starts_again(is_asy
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: refusals.pop() if arguments[0] == b"KV.GET" and refusals else None
         asyncio.run(main(cluster))
+
+
+class Salting:
+    """A codec that never encodes a value the same way twice, like one that encrypts."""
+
+    def __init__(self):
+        self._salts = itertools.count()
+
+    def encode(self, value):
+        return b"%d:%b" % (next(self._salts), value), ""
+
+
+def test_all_attempts_at_a_write_that_was_encoded_late_send_the_same_value():
+    command = put_command(b"b", "k", bytes(MIB), 10**18, None, None, None, None, Salting(), False)
+    command.queue_behind(1_000)
+    command.prepare()
+    first = command.payload(100, 5)
+    assert b"\r\n1:\0" in first
+    command.may_be_done = True
+    command.queue_behind(1_000)  # The caller repeats it.
+    command.prepare()
+    assert command.payload(100, 5)[:MIB] == first[:MIB]
+
+
+def test_large_writes_to_collections_arrive_whole():
+    seen, text = [], "x" * 20_000
+
+    def script(arguments):
+        if arguments[0] in (b"HSET", b"SADD"):
+            seen.append(list(arguments))
+            return b":1\r\n"
+        return None
+
+    with FakeCluster(1) as cluster, quorate.connect(cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
+        cluster.nodes[0].script = script
+        db.bucket("b").map("m").update({"a": text, "b": [1]})
+        db.bucket("b").set("s").add(text, "")
+    assert seen == [[b"HSET", b"b:m", b"a", text.encode(), b"b", b"[1]"], [b"SADD", b"b:s", text.encode(), b""]]
+
+
+@pytest.mark.parametrize(("is_limit_default", "limit_ms"), [(True, 3_048), (False, LIMIT_MS)])
+def test_only_the_default_time_limit_grows_with_the_value(is_limit_default, limit_ms):
+    command = put(bytes(8 * MIB))
+    command.is_limit_default = is_limit_default
+    assert Caller(ByteWindow(), command).place.limit_ms == pytest.approx(limit_ms, abs=1)

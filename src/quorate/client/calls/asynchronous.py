@@ -24,6 +24,7 @@ from quorate.base.limits import (
     CONNECTIONS_PER_NODE,
     LOGIN_PATIENCE_MS,
     PROBE_TIMEOUT_MS,
+    REQUEST_TIMEOUT_DEFAULT_MS,
     TLS_PATIENCE_MS,
 )
 from quorate.client.connections.handshake import Handshake
@@ -154,7 +155,8 @@ class Session:
             if admission.done():  # The program may start many more calls before this iteration of the loop ends.
                 await asyncio.sleep(0)
             self._end_wait(await admission, command, bucket, total_ms, joined_ms)
-            reply = await self.execute(command, bucket, total_ms, place)
+            command.prepare()
+            reply = await self.execute(command, bucket, place.limit_ms, place)
             window.note_outcome(command, reply, now_ms())
             return reply
         except QuorateError as error:
@@ -217,7 +219,7 @@ class Session:
                 return reply
             elif not self.closed and self.traffic.window.try_restart(command, place, now_ms()):
                 node.renew()  # Otherwise the unwanted replies would delay the new attempts.
-                return await self._execute_in_window(command, bucket, total_ms)
+                return await self._execute_in_window(command, bucket, place.base_limit_ms if place else total_ms)
             else:
                 if refused_as_late(reply):
                     node.renew()
@@ -230,7 +232,7 @@ class Session:
             now = now_ms()
             node, attempt_ms = operation.next(now)
             if node is not None:
-                reply = await self._send(node, command, attempt_ms, started_ms + total_ms - now, retry=True)
+                reply = await self._send(node, command, attempt_ms, operation.remaining_ms(now), retry=True)
 
     async def _send(
         self, node: StreamNode, command: Command, attempt_ms: float, remaining_ms: float, retry: bool = False
@@ -436,12 +438,13 @@ class AsyncCalls:
         self,
         seeds: Sequence[str],
         password: str | None,
-        timeout_ms: float,
+        timeout_ms: float | None,
         tls: SSLContext | None = None,
         region: str | None = None,
         direct: bool = False,
     ) -> None:
-        self.timeout_ms = timeout_ms
+        self._given_timeout_ms = timeout_ms
+        self.timeout_ms = timeout_ms or float(REQUEST_TIMEOUT_DEFAULT_MS)
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
         self.read_collections = ReadCollections()
         self.index_checks = IndexChecks()
@@ -493,6 +496,7 @@ class AsyncCalls:
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        command.is_limit_default = timeout_ms is None and self._given_timeout_ms is None
         session = self._session
         if session.traffic.loop is not asyncio.get_running_loop() or session.traffic.inherited:
             session = self._session_of_running_loop()
@@ -504,7 +508,7 @@ class AsyncCalls:
 
     def apart(self) -> AsyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""
-        other = AsyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
+        other = AsyncCalls(self._seeds, self._password, self._given_timeout_ms, self._tls)
         other._session.router = self._session.router.unconnected_copy()
         return other
 
@@ -512,16 +516,17 @@ class AsyncCalls:
         await asyncio.sleep(seconds)
 
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
-        total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        if timeout_ms is not None:
+            commands.check_timeout(timeout_ms)
         if ISOLATION.holders:
             ISOLATION.check(self._session.router.ring)
         if batch and batch[0].safety is not Safety.READ:
             refuse_write_in_transaction()
-        return list(await asyncio.gather(*[self._reply_or_error(command, bucket, total_ms) for command in batch]))
+        return list(await asyncio.gather(*[self._reply_or_error(command, bucket, timeout_ms) for command in batch]))
 
-    async def _reply_or_error(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
+    async def _reply_or_error(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
         try:
-            return await self.execute(command, bucket, total_ms)
+            return await self.execute(command, bucket, timeout_ms)
         except QuorateError as error:
             return error
 

@@ -40,7 +40,9 @@ async def write_all(calls: Calls, commands: Sequence[Command], bucket: bytes, ti
         if failures >= _BATCH_COMMANDS_MAX:
             reason = f"{batch[0].verb} was not sent, because the {failures} keys before it failed: {outcomes[-1]}"
             return outcomes + [Unavailable(reason) for _ in commands[len(outcomes) :]]
-        for outcome in await calls.execute_many(batch, bucket, timeout_ms):
+        for command, outcome in zip(batch, await calls.execute_many(batch, bucket, timeout_ms), strict=True):
+            if not isinstance(outcome, OutcomeUnknown):
+                command.finish()
             failures = failures + 1 if isinstance(outcome, Unavailable | OutcomeUnknown) else 0
             outcomes.append(outcome)
     return outcomes

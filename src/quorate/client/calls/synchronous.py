@@ -25,7 +25,7 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, NoReturn
 
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
-from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENCE_MS
+from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, REQUEST_TIMEOUT_DEFAULT_MS, TLS_PATIENCE_MS
 from quorate.client.calls.pipelines import Call, run_round
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
@@ -207,6 +207,8 @@ class Session:
                 command.waited_ms += now - joined_ms
             if reason:
                 raise Operation(self.router, self.budget, batch[0], bucket, total_ms, now).abandonment_error(reason)
+            for command in batch:
+                command.prepare()
             yield place
         except QuorateError as error:
             self.window.note_outcome(batch[0], error, now_ms())
@@ -234,12 +236,13 @@ class SyncCalls:
         self,
         seeds: Sequence[str],
         password: str | None,
-        timeout_ms: float,
+        timeout_ms: float | None,
         tls: SSLContext | None = None,
         region: str | None = None,
         direct: bool = False,
     ) -> None:
-        self.timeout_ms = timeout_ms
+        self._given_timeout_ms = timeout_ms
+        self.timeout_ms = timeout_ms or float(REQUEST_TIMEOUT_DEFAULT_MS)
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
         self.read_collections = ReadCollections()
         self.index_checks = IndexChecks()
@@ -270,7 +273,7 @@ class SyncCalls:
 
     def apart(self) -> SyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""
-        other = SyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
+        other = SyncCalls(self._seeds, self._password, self._given_timeout_ms, self._tls)
         other._session.router = self._session.router.unconnected_copy()
         return other
 
@@ -293,14 +296,16 @@ class SyncCalls:
             ISOLATION.check(session.router.ring)
         if command.safety is not Safety.READ:
             refuse_write_in_transaction()
+        command.is_limit_default = timeout_ms is None and self._given_timeout_ms is None
         window = session.window
         # This repeats `is_large`, to spare each small call a function call.
         if place is None and (
             command.size_bytes > LARGE_BYTES or (window.reply_bytes and command.safety is Safety.READ)
         ):
-            return self._run_in_window(session, command, bucket, total_ms)
+            return self._run_in_window(session, command, bucket, timeout_ms)
         session.budget.calls += 1
         now = now_ms()
+        total_ms = total_ms if place is None else place.limit_ms
         operation = Operation(session.router, session.budget, command, bucket, total_ms, now)
         while True:
             node, limit_ms = operation.next(now)
@@ -314,16 +319,16 @@ class SyncCalls:
                     operation.succeeded(node)
                     return reply
                 if window.try_restart(command, place, now_ms()):
-                    return self._run_in_window(session, command, bucket, total_ms)
+                    return self._run_in_window(session, command, bucket, timeout_ms)
                 operation.failed(node, reply, limit_ms, now_ms())
                 session.wake_housekeeping()
             if session.closed:
                 raise operation.abandonment_error(CLOSED)
             now = now_ms()
 
-    def _run_in_window(self, session: Session, command: Command, bucket: bytes, total_ms: float) -> Reply:
-        with session.place_in_window([command], bucket, total_ms) as place:
-            reply = self.run(command, bucket, total_ms, place)
+    def _run_in_window(self, session: Session, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
+        with session.place_in_window([command], bucket, timeout_ms or self.timeout_ms) as place:
+            reply = self.run(command, bucket, timeout_ms, place)
             session.window.note_outcome(command, reply, now_ms())
             return reply
 
@@ -336,11 +341,13 @@ class SyncCalls:
             ISOLATION.check(session.router.ring)
         if batch and batch[0].safety is not Safety.READ:
             refuse_write_in_transaction()
+        for command in batch:
+            command.is_limit_default = timeout_ms is None and self._given_timeout_ms is None
         if not any(map(session.window.is_large, batch)):
             return await self._run_batch(session, batch, bucket, total_ms)
         try:
-            with session.place_in_window(batch, bucket, total_ms):
-                outcomes = await self._run_batch(session, batch, bucket, total_ms)
+            with session.place_in_window(batch, bucket, total_ms) as place:
+                outcomes = await self._run_batch(session, batch, bucket, place.limit_ms)
                 session.window.note_outcome(batch[-1], outcomes[-1], now_ms())
                 return outcomes
         except QuorateError as error:

@@ -191,8 +191,6 @@ class SocketNode(Node):
         self._closed = False
         self._network_round_trip_ms = 0.0
         """The network's round-trip time, measured by the TCP connect, which does not depend on the node's load."""
-        self.heard_ms = 0.0
-        """When the last reply from this node arrived, in monotonic milliseconds."""
 
     def exchange(
         self, command: Command, attempt_ms: float, new_handshake: Callable[[], Handshake], remaining_ms: float = 0.0

@@ -297,8 +297,6 @@ class StreamNode(Node):
         self.connections: list[Connection] = []
         self.grow_at_ms = 0.0
         """The earliest time at which an additional connection to this node may be opened."""
-        self.heard_ms = 0.0
-        """When any connection to this node last received data, in monotonic milliseconds."""
         self.opening: asyncio.Task[AttemptFailure | None] | None = None
         self.retired = False
         """True if the node has left the cluster, and gets no more requests."""

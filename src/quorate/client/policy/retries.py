@@ -17,6 +17,8 @@ The policy:
   without an id is retried only if it was certainly not done, so it waits for its reply until the deadline.
 - The disks are slow if the ring's sender says so, or if a node answers that not even its own disk has stored a write in
   time. For a while, each attempt at a write then gets all the remaining time: a retry may need two further syncs.
+- A client's own burst can slow down a healthy cluster. So if an attempt in a burst is too slow while the nodes still
+  answer, the default time limit grows to `BURST_TIMEOUT_MS`.
 - After an overload reply, nothing is retried before `retry_after_ms`.
 - Each retry costs a token, which is refunded if it succeeds. Each call earns a tenth of a token. This keeps retries
   from multiplying the load on a broken cluster.
@@ -42,6 +44,7 @@ from quorate.base.limits import ATTEMPTS_PER_ROUND_MAX, RETRY_TOKENS_MAX, RETRY_
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.routing import NodeT, Router
 from quorate.client.wire.protocol import (
+    LARGE_BYTES,
     MAY_BE_DONE,
     NO_SLOT,
     AttemptFailure,
@@ -52,6 +55,10 @@ from quorate.client.wire.protocol import (
     failure_of,
 )
 
+BURST_TIMEOUT_MS: Final = 5_000
+_BURST_CALLS_MIN: Final = 64
+_BURST_WAIT_MIN_MS: Final = 100
+_TOO_SLOW: Final = (FailureKind.TIMED_OUT, FailureKind.UNKNOWN, FailureKind.OVERLOADED)
 _REASONS_SHOWN: Final = 12
 """The most failure reasons that the message of an error lists."""
 _ERRORS_BY_PERMANENT_FAILURE: Final = {
@@ -112,6 +119,7 @@ class Operation(Generic[NodeT]):
         "_reasons",
         "_refusal_ms",
         "_router",
+        "_started_ms",
         "_timeout_ms",
         "_tokens_spent",
         "_tried_nodes",
@@ -132,6 +140,7 @@ class Operation(Generic[NodeT]):
         self._command = command
         self._bucket = bucket
         self._timeout_ms = timeout_ms
+        self._started_ms = started_ms
         self._pauses = Pauses(started_ms + timeout_ms)
         self._waited_ms = command.waited_ms
         """The part of `command.waited_ms` that has already been added to the deadline."""
@@ -206,6 +215,10 @@ class Operation(Generic[NodeT]):
         if failure.kind is FailureKind.NO_ROOM and self._command.waited_ms > self._waited_ms:
             # The call was only queued in the client while other calls got replies, so this is not a failed attempt.
             return
+        if failure.kind in _TOO_SLOW and self._command.is_limit_default and self._is_slowed_by_burst():
+            added_ms = max(0.0, BURST_TIMEOUT_MS - self._timeout_ms)
+            self._timeout_ms += added_ms
+            self._pauses.deadline_ms += added_ms
         self._command.error_code = str(reply).partition(" ")[0] if isinstance(reply, Exception) else ""
         self._attempt_count += 1
         self._tried_nodes.append(node)
@@ -231,6 +244,14 @@ class Operation(Generic[NodeT]):
             self._refusal_ms = max(self._refusal_ms, now_ms - self._attempt_began_ms)
         self._next_is_retry = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
         self._needs_pause = failure.kind is FailureKind.OVERLOADED
+
+    def _is_slowed_by_burst(self) -> bool:
+        nodes, command = self._router.all_nodes(), self._command
+        return any(node.heard_ms > self._started_ms for node in nodes) and (
+            command.size_bytes > LARGE_BYTES
+            or command.waited_ms >= _BURST_WAIT_MIN_MS
+            or sum(node.in_flight for node in nodes) >= _BURST_CALLS_MIN
+        )
 
     def abandonment_error(self, reason: str) -> QuorateError:
         """Return the error for a call that ends for an outside `reason`, such as the closing of the client."""

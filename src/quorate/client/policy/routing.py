@@ -86,6 +86,8 @@ class Node:
         """The rank of the node's region by distance. It is 0 for the client's own region."""
         self.in_flight = 0
         """Requests that the node has not answered, including those whose callers have given up."""
+        self.heard_ms = 0.0
+        """When the node last sent anything, in monotonic milliseconds."""
         self.suspected = False
         self.failures = 0
         """The number of consecutive failed attempts at this node."""

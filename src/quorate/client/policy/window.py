@@ -1,7 +1,8 @@
 """Limits the bytes that the large calls of a client have in flight. No IO, no clock.
 
 A call is *large* if its request is, or if it reads while replies are. It waits for a place in the window, and its time
-limit starts afterwards. Small calls bypass the window.
+limit starts afterwards. Unless the caller has set that limit, it grows with the bytes in flight. Small calls
+bypass the window.
 
 The size of a reply is estimated from recent ones. So a burst of reads may be sent before its first reply proves large.
 If such a read fails, it starts again in the window. So does one that follows while the nodes are still busy with it.
@@ -61,18 +62,30 @@ class QueueOrder:
 class Place:
     """The place of one call, or of one batch. `wake` gets "" when it may be sent, or the reason why it has failed."""
 
-    __slots__ = ("commands", "limit_ms", "reply_bytes", "since_ms", "wake")
+    __slots__ = ("base_limit_ms", "commands", "limit_ms", "reply_bytes", "since_ms", "wake")
 
     def __init__(
         self, commands: Sequence[Command], limit_ms: float, now_ms: float, wake: Callable[[str], object]
     ) -> None:
         self.commands = commands
+        self.base_limit_ms = limit_ms
         self.limit_ms = limit_ms
         self.since_ms = now_ms
         """When the call began to wait, and later when it was admitted."""
         self.wake = wake
         self.reply_bytes = 0
         """The size that was expected of each reply when the call was admitted."""
+
+    def measure(self, reply_bytes: int, ahead_bytes: int) -> int:
+        """Return the bytes that the call is expected to move, and allow the time for them and for `ahead_bytes`."""
+        first = self.commands[0]
+        self.reply_bytes = reply_bytes if first.safety is Safety.READ else 0
+        size_bytes = max(LARGE_BYTES, sum([one.size_bytes + self.reply_bytes for one in self.commands]))
+        for command in self.commands:
+            command.transfer_ms = (ahead_bytes + size_bytes) / BYTES_PER_MS_MIN
+        # An attempt gets at most half of the time.
+        self.limit_ms = self.base_limit_ms + (2 * first.transfer_ms if first.is_limit_default else 0.0)
+        return size_bytes
 
 
 class ByteWindow:
@@ -99,6 +112,9 @@ class ByteWindow:
         if len(self.waiting) >= CALLS_WAITING_MAX:
             place.wake(FULL)
             return
+        place.measure(self.reply_bytes, 0)
+        for command in place.commands:
+            command.queue_behind(len(self.waiting))
         self.waiting[place] = True
         self._shortest_limit_ms = min(self._shortest_limit_ms, place.limit_ms)
         self._admit(place.since_ms)
@@ -169,11 +185,7 @@ class ByteWindow:
             while self.waiting and (ahead := sum(self._bytes_by_running_place.copy().values())) < WINDOW_BYTES:
                 place = self._pop_next(now_ms)
                 place.since_ms = now_ms
-                place.reply_bytes = self.reply_bytes if place.commands[0].safety is Safety.READ else 0
-                size_bytes = max(LARGE_BYTES, sum([one.size_bytes + place.reply_bytes for one in place.commands]))
-                self._bytes_by_running_place[place] = size_bytes
-                for command in place.commands:
-                    command.transfer_ms = (ahead + size_bytes) / BYTES_PER_MS_MIN
+                self._bytes_by_running_place[place] = place.measure(self.reply_bytes, ahead)
                 place.wake("")
 
     def _pop_next(self, now_ms: float) -> Place:

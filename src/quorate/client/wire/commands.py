@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
+from functools import partial
 from random import Random
 from time import time_ns
 from types import NoneType
@@ -27,7 +28,7 @@ from quorate.base.limits import (
     SLOTS,
 )
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
-from quorate.client.wire.protocol import LARGE_BYTES, NO_SLOT, Command, LargePut, Safety, encode, option
+from quorate.client.wire.protocol import LARGE_BYTES, NO_SLOT, Command, LargeWrite, Safety, encode, option
 from quorate.client.wire.ring_reply import Placement, RingReply
 from quorate.dynamo.ring.buckets import TTL_S_MAX, USE_DEFAULT
 from quorate.dynamo.ring.ring import Ring
@@ -159,8 +160,10 @@ def put_command(
         data, content_type = encode_value(value, content_type, codec)
     if len(data) > LARGE_BYTES:
         empty = put_command(bucket, key, b"", operation, context, w, ttl, content_type or None, None, strict, condition)
-        is_plain_text = codec is None and value.__class__ is str and value.isascii() and len(value) == len(data)
-        return LargePut(empty, name, value if is_plain_text else data)
+        is_immutable = codec is None and isinstance(value, bytes | str)
+        return LargeWrite(
+            empty, name, partial(_encode_put_value, value, codec), len(data), None if is_immutable else [data]
+        )
     if context is not None and not content_type and w is None and ttl is None and not strict and condition is None:
         token = _encode_context(context)
         head = _PUT_WITH_CONTEXT_TEMPLATE % (len(name), name, len(data), data, operation, len(token), token)
@@ -185,6 +188,10 @@ def put_command(
     head = _PUT_TEMPLATE % (count, len(name), name, len(data), data, operation, options)
     also = None if context is None and condition is None else list
     return Command("KV.PUT", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, also, True)
+
+
+def _encode_put_value(value: Any, codec: Codec | None) -> list[bytes]:
+    return [encode_value(value, "", codec)[0]]
 
 
 def delete_command(

@@ -7,12 +7,13 @@ on whether the node may have done the work. Only this module decides that, by as
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from enum import Enum
 from typing import Any, Final
 
 import hiredis
 
-from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS, KIB
+from quorate.base.limits import ATTEMPT_FIRST, ATTEMPT_MAX, ATTEMPT_STEP_MS, KIB, MIB
 from quorate.base.reply_codes import split_code
 
 Reply = Any
@@ -22,6 +23,7 @@ NO_SLOT: Final = -1
 """The slot of a command that has no key, and can therefore go to any node."""
 LARGE_BYTES: Final = 16 * KIB
 """A request or reply of more bytes is large (`policy.window`)."""
+_QUEUED_COPIES_BYTES_MAX: Final = 32 * MIB
 
 
 class Safety(Enum):
@@ -111,6 +113,7 @@ class Command:
         "expects",
         "first_sent_ms",
         "head",
+        "is_limit_default",
         "may_be_done",
         "repeated",
         "reply_bytes",
@@ -145,6 +148,8 @@ class Command:
         """How often a read has got a new time limit (`policy.window`)."""
         self.transfer_ms = 0.0
         """The time that an attempt may need to transfer its bytes, and those of the client's earlier calls."""
+        self.is_limit_default = False
+        """True if the caller has set no time limit. The default grows for large calls and in bursts."""
         self.expects = expects
         """The exact type of a successful reply, such as `bytes` or `list`."""
         self.safety = safety
@@ -196,26 +201,60 @@ class Command:
     def accepts(self, reply: Reply) -> bool:
         return reply.__class__ is self.expects or reply.__class__ is self.also
 
+    def queue_behind(self, count: int) -> None:
+        """Note that `count` other commands are sent first."""
 
-class LargePut(Command):
-    """A put whose `head` has an empty value. Each attempt inserts the real one, so a queued put holds no copy of it."""
+    def prepare(self) -> None:
+        """Note that the first attempt follows. This can raise the errors of a codec."""
 
-    __slots__ = ("_value", "_value_offset")
+    def finish(self) -> None:
+        """Note that the command is never sent again."""
 
-    def __init__(self, empty: Command, name: bytes, value: bytes | str) -> None:
-        super().__init__(
-            empty.verb, empty.head, empty.expects, empty.safety, empty.slot, empty.timed, empty.also, empty.dated
-        )
-        self.size_bytes += len(value)
-        self._value = value
-        self._value_offset = len(option(b"KV.PUT", name))
-        """The distance from the end of the first line to the value."""
+
+class LargeWrite(Command):
+    """A write whose `head` has one empty argument after the key. Each attempt replaces it with the values.
+
+    `encode_values` returns them, from the caller's own objects. So a long queue needs no copies of the values. `copy`
+    is its result, or None if that cannot change. All attempts send the same bytes.
+    """
+
+    __slots__ = ("_copy", "_encode_values", "_key_bytes", "_may_change")
+
+    def __init__(
+        self,
+        rest: Command,
+        name: bytes,
+        encode_values: Callable[[], list[bytes]],
+        size_bytes: int,
+        copy: list[bytes] | None,
+    ) -> None:
+        super().__init__(rest.verb, rest.head, rest.expects, rest.safety, rest.slot, rest.timed, rest.also, rest.dated)
+        self.size_bytes += size_bytes
+        self._encode_values = encode_values
+        self._copy = copy
+        self._may_change = copy is not None
+        self._key_bytes = len(option(rest.verb.encode(), name))
+        """The size of the encoded verb and key."""
+
+    def queue_behind(self, count: int) -> None:
+        if count * self.size_bytes > _QUEUED_COPIES_BYTES_MAX and not self.may_be_done:
+            self._copy = None
+
+    def prepare(self) -> None:
+        if self._may_change and self._copy is None:
+            self._copy = self._encode_values()
+
+    def finish(self) -> None:
+        self._copy = None
 
     def payload(self, attempt_ms: float, now_ms: float, distance_ms: float = 0.0) -> bytes:
-        empty = super().payload(attempt_ms, now_ms, distance_ms)
-        at = empty.index(b"\n") + 1 + self._value_offset
-        data = self._value.encode() if isinstance(self._value, str) else self._value
-        return b"".join([empty[:at], b"$%d\r\n" % len(data), data, empty[at + len(b"$0\r\n") :]])
+        rest = super().payload(attempt_ms, now_ms, distance_ms)
+        values, line_end = self._copy or self._encode_values(), rest.index(b"\r\n")
+        key_end = line_end + 2 + self._key_bytes
+        parts = [b"*%d" % (int(rest[1:line_end]) + len(values) - 1), rest[line_end:key_end]]
+        for value in values:
+            parts += [b"$%d\r\n" % len(value), value, b"\r\n"]
+        return b"".join([*parts, rest[key_end + len(b"$0\r\n\r\n") :]])
 
 
 def encode(*arguments: bytes) -> bytes:
