@@ -5,8 +5,10 @@ has its request's id and its reply. All completion records of an item are under 
 minutes. The latest few are kept until the item has had no such update for a day, so that a wrong clock cannot remove
 them early.
 
-That key has a bounded size, so a busy item evicts records early. A retry that finds no record is applied only if none
-was evicted in the last ten minutes, or if all earlier attempts were refused. Otherwise its outcome is unknown.
+That key has a bounded size, so a busy item evicts records early. A retry that finds no record is then applied if all
+its earlier attempts were refused, or if its id is not among the evicted ones. Otherwise its outcome is unknown. The
+evicted ids form a chain of *pages*. The newest is with the records, and full ones move to `TOKEN_BUCKET`. A page that
+is lost only makes more outcomes unknown.
 
 Rejected: a separate key for each request, which would leave a tombstone for a day. Also rejected: storing the records
 inside the item, where a put would erase them.
@@ -20,17 +22,20 @@ id. That token stops only the retries of the same request.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
+from xxhash import xxh3_128_hexdigest, xxh32_digest
 
+from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.base.limits import KIB
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require, require_flush
-from quorate.data.session import Session, raise_if_failure
+from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
@@ -51,6 +56,10 @@ REPLY_BYTES_MAX: Final = KIB
 """The largest reply that a completion record stores."""
 _COMPLETION_BYTES: Final = 44
 """The size of a completion record without its reply."""
+PAGE_BYTES: Final = 4 * KIB
+"""A page is full with 1,024 evicted ids."""
+_PAGES_READ_MAX: Final = 256
+_PAGE_TTL_MS: Final = 2 * TOKEN_TTL_MS
 _OUTCOME_FORGOTTEN: Final = Failure(
     "unknown", "an earlier attempt may have been done, but too many later writes hide its outcome; read the item"
 )
@@ -76,7 +85,8 @@ class Attempt(msgspec.Struct):
     @property
     def may_be_retry(self) -> bool:
         """True if a stored record with this request's id is from an earlier attempt."""
-        return self.is_retry or not self.is_numbered
+        # A proxy may have sent a refused attempt to another node, so a record counts even after refusals.
+        return self.is_retry or self.follows_refusals is not None or not self.is_numbered
 
 
 class _Completion(msgspec.Struct, array_like=True, gc=False):
@@ -89,16 +99,33 @@ class _Completion(msgspec.Struct, array_like=True, gc=False):
     reply: msgspec.Raw
 
 
-class _Completions(msgspec.Struct):
+class _Page(msgspec.Struct, array_like=True, frozen=True):
+    """The ids of records that were evicted early. This is a stored format."""
+
+    ids: bytes
+    """A hash of four bytes for each. A chance match only makes an outcome unknown."""
+    earlier: str
+    """The name of the page before this one, if there is one."""
+    earlier_ms: int
+    """No record that was evicted before those in `ids` is newer than this."""
+
+    def name(self) -> str:
+        return xxh3_128_hexdigest(encode(self))
+
+
+class _Completions(msgspec.Struct, omit_defaults=True):
     """The completion records of one item. This is a stored format."""
 
     lost_ms: int = 0
     """The time of the newest record that was evicted for lack of room."""
     kept: list[_Completion] = []
     """The completion records, oldest first."""
+    evicted: _Page | None = None
+    """Nodes before 0.17.0 drop this field, and the chain then begins anew."""
 
 
 _COMPLETIONS_DECODER: Final = msgspec.json.Decoder(_Completions)
+_PAGE_DECODER: Final = msgspec.json.Decoder(_Page)
 
 
 def are_needed(write: Write) -> bool:
@@ -122,10 +149,24 @@ async def update_once(
     `reply_of` may run several times."""
     guard, attempt.has_completion = _UpdateOnceGuard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
-    if guard.outcome is _OUTCOME_FORGOTTEN and attempt.follows_refusals and await attempt.follows_refusals():
-        attempt.is_retry = False
-        await writes.write_guarded(session, catalog, write, guard)
+    if guard.outcome is _OUTCOME_FORGOTTEN:
+        if attempt.follows_refusals and await attempt.follows_refusals():
+            attempt.is_retry = False
+        if not attempt.is_retry or await guard.search_pages(privileged_session(session)):
+            await writes.write_guarded(session, catalog, write, guard)
+    if guard.full_page is not None:
+        steps.run(_store_page(Session(session.database), catalog, guard.full_page), lambda _: None)
     return raise_if_failure(guard.outcome)
+
+
+def _page_key(name: str) -> Key:
+    return TOKEN_BUCKET, b"evicted " + name.encode()
+
+
+async def _store_page(session: Session, catalog: Catalog, page: _Page) -> None:
+    with suppress(Failed, TableError):
+        await catalog.prepare_tokens(session)
+        await store(session, _page_key(page.name()), page, _PAGE_TTL_MS)
 
 
 class _UpdateOnceGuard:
@@ -137,13 +178,19 @@ class _UpdateOnceGuard:
         self.key = bucket, b"r" + item_key[1:]
         self.outcome: Reply | Failure = _OUTCOME_FORGOTTEN
         """The result of the transaction's latest run."""
+        self.full_page: _Page | None = None
+        """The page that the latest run has taken out of the records."""
         self._attempt = attempt
         self._build_reply = reply_of
         self._completions = _Completions()
+        self._now_ms = 0
+        self._searched: _Page | None = None
+        """The newest page at a time when no earlier one had this request's id."""
 
     def prevents_writes(self, found: GetResult, now_ms: int) -> bool:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
         self._completions = completions = decoded(found, _COMPLETIONS_DECODER) or _Completions()
+        self._now_ms, self.full_page = now_ms, None
         for completion in completions.kept:
             # An equal id is a repeat only if one of the two attempts is a retry. Two first attempts with the same id
             # are different requests, from a client that reuses its ids.
@@ -152,7 +199,36 @@ class _UpdateOnceGuard:
                 self.outcome = _REPLY_LOST if reply is None else reply
                 return True
         self.outcome = _OUTCOME_FORGOTTEN
-        return is_retry and now_ms - completions.lost_ms < TOKEN_TTL_MS
+        return is_retry and now_ms - completions.lost_ms < TOKEN_TTL_MS and not self._is_proved_new()
+
+    async def search_pages(self, session: Session) -> bool:
+        """True if the pages prove that no earlier attempt was applied, so that the transaction should run again."""
+        page = newest = self._completions.evicted
+        for _ in range(_PAGES_READ_MAX):
+            if page is None or _short_id(self._attempt.request_id) in page.ids:
+                break
+            if self._now_ms - page.earlier_ms >= TOKEN_TTL_MS:
+                self._searched = newest
+                return self._is_proved_new()
+            if not page.earlier:
+                break
+            try:
+                page = await load(session, _page_key(page.earlier), _PAGE_DECODER)
+            except Failed:  # A 503 would wrongly claim that no attempt was done.
+                break
+        return False
+
+    def _is_proved_new(self) -> bool:
+        page, searched = self._completions.evicted, self._searched
+        if (
+            page is None
+            or searched is None
+            or (page.earlier, page.earlier_ms) != (searched.earlier, searched.earlier_ms)
+        ):
+            return False
+        # The records of retries cannot be evicted, so they may take only half of the room.
+        pinned = [one for one in self._completions.kept if one.by_retry and self._now_ms - one.at_ms < TOKEN_TTL_MS]
+        return 2 * _size_of(pinned) < COMPLETIONS_BYTES_MAX and _short_id(self._attempt.request_id) not in page.ids
 
     def record(self, results: Sequence[Written], now_ms: int) -> PutRequest:
         self.outcome = self._build_reply(results[0])
@@ -163,8 +239,20 @@ class _UpdateOnceGuard:
             self._attempt.is_retry,
             msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
         )
-        put = put_request(self.key, _add_and_evict(self._completions, new), COMPLETION_TTL_MS)
+        completions = _add_and_evict(self._completions, new)
+        if (page := completions.evicted) is not None and len(page.ids) >= PAGE_BYTES:
+            self.full_page = page
+            completions.evicted = _Page(b"", page.name(), completions.lost_ms)
+        put = put_request(self.key, completions, COMPLETION_TTL_MS)
         return replace(put, expiry_ms=now_ms + COMPLETION_TTL_MS)
+
+
+def _short_id(request_id: str) -> bytes:
+    return xxh32_digest(request_id.encode())
+
+
+def _size_of(completions: Sequence[_Completion]) -> int:
+    return sum([_COMPLETION_BYTES + len(one.reply) for one in completions])
 
 
 def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
@@ -172,15 +260,18 @@ def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
     request's first attempt may still arrive. `prevents_writes` bounds the number of such records."""
     recent = [one for one in completions.kept[:-_LATEST_COMPLETIONS_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
     recent += [*completions.kept[-_LATEST_COMPLETIONS_KEPT:], new]
-    excess = sum([_COMPLETION_BYTES + len(one.reply) for one in recent]) - COMPLETIONS_BYTES_MAX
+    excess = _size_of(recent) - COMPLETIONS_BYTES_MAX
     lost_ms, kept = completions.lost_ms, []
+    page = completions.evicted if new.at_ms - lost_ms < TOKEN_TTL_MS else None
     for completion in recent:
         if excess > 0 and (not completion.by_retry or new.at_ms - completion.at_ms >= TOKEN_TTL_MS):
             excess -= _COMPLETION_BYTES + len(completion.reply)
+            page = page or _Page(b"", "", lost_ms)
+            page = replace(page, ids=page.ids + _short_id(completion.request_id))
             lost_ms = max(lost_ms, completion.at_ms)
         else:
             kept.append(completion)
-    return _Completions(new.at_ms if excess > 0 else lost_ms, kept)
+    return _Completions(new.at_ms if excess > 0 else lost_ms, kept, page)
 
 
 class _TokenUse(msgspec.Struct, array_like=True):

@@ -177,6 +177,43 @@ def test_a_retry_at_a_busy_item_is_applied_once_if_any_nodes_refused_all_earlier
     assert client.count() == 1 + (status == 200)
 
 
+def busy_client(monkeypatch: pytest.MonkeyPatch) -> Client:
+    """Return a client whose item has had 20 updates, of which most are in full pages."""
+    monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 0)
+    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 400)
+    monkeypatch.setattr(completions, "PAGE_BYTES", 16)
+    client = Client(TableCluster(1))
+    for number in range(20):
+        client.ask(str(number), 1)
+    client.cluster.world.run(3_000)
+    return client
+
+
+def test_a_retry_at_a_busy_item_is_applied_once_if_no_node_has_seen_its_first_attempt(monkeypatch) -> None:
+    client = busy_client(monkeypatch)
+    assert [client.ask("unseen", 2), client.ask("unseen", 3), client.ask("unseen", 1)] == [200] * 3
+    assert {client.ask(str(number), 2) for number in range(20)} == {200, 500}
+    assert client.count() == 21
+
+
+def test_the_records_of_unexplained_retries_are_bounded(monkeypatch) -> None:
+    client = busy_client(monkeypatch)
+    statuses = [client.ask(f"unseen {number}", 2) for number in range(6)]
+    assert (statuses[0], statuses[-1], client.count()) == (200, 500, 20 + statuses.count(200))
+
+
+def test_a_retry_is_not_applied_if_a_page_of_evicted_ids_is_lost(monkeypatch) -> None:
+    monkeypatch.setattr(completions, "_PAGE_TTL_MS", 1)
+    client = busy_client(monkeypatch)
+    assert (client.ask("0", 2), client.count()) == (500, 20)
+
+
+def test_an_attempt_that_a_proxy_repeats_after_its_refusal_counts_once() -> None:
+    client = Client(TableCluster())
+    client.retries_at(1).note_refusal("", client.headers_of("x", 1))
+    assert [client.ask("x", 1, node=2), client.ask("x", 2), client.count()] == [200, 200, 1]
+
+
 def test_a_retry_is_applied_if_the_same_node_refused_the_earlier_attempts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
