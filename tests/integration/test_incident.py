@@ -103,9 +103,7 @@ def test_three_commands_repair_or_list_every_damaged_key_and_lose_no_good_write(
             bad = [line for line in lines if int(json.loads(line)["after"]["price"]) == 0]
             assert len(lines) > len(bad) == len(DAMAGED)
             Path("bad.jsonl").write_text("\n".join(bad))
-            # An item's ADD commits together with its completion record, so it counts as a transaction.
-            selection = ("--keys-from", "bad.jsonl", *window, "--accept-partial-transactions")
-            result = cluster.document("restore", folder, *selection, code=9)
+            result = cluster.document("restore", folder, "--keys-from", "bad.jsonl", *window, code=9)
         finally:
             done.set()
         selling.result()

@@ -10,14 +10,15 @@ rejected: looking for intents and commit records, which would miss a replica tha
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Annotated, Final
 
 import msgspec
 
-from quorate.base.keyspace import TOKEN_BUCKET, bucket_name, bucket_of_storage_key
+from quorate.base.keyspace import TOKEN_BUCKET, bucket_name, split_storage_key
 from quorate.base.ranges import COUNT_MAX, Bucket, Count
-from quorate.values.intent_types import Pending, Trace
+from quorate.values.intent_types import KeyName, Pending, Trace
 
 TRACED_BUCKETS_MAX: Final = 1_000
 """The most buckets with traces that one node tracks individually. With more, the node assumes that every bucket has
@@ -29,6 +30,9 @@ WRITTEN: Final = 1
 ACROSS_BUCKETS: Final = 2
 """The transaction that wrote this key also wrote a key in another bucket. For a table, its token does not count."""
 ANY: Final = WRITTEN | ACROSS_BUCKETS
+
+_TABLE_PREFIX: Final = TOKEN_BUCKET + b"."
+_COMPLETIONS_KEY_PATTERN: Final = re.compile(rb"r[0-9a-f]{4}\{")
 
 
 class Traces(msgspec.Struct, frozen=True, array_like=True):
@@ -49,7 +53,17 @@ UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)
 
 def is_token_of(bucket: bytes, other: bytes) -> bool:
     """True if `bucket` holds a table, and `other` the tokens of its transactions. A table is whole without them."""
-    return bucket_name(other) == TOKEN_BUCKET and bucket.startswith(TOKEN_BUCKET + b".")
+    return bucket_name(other) == TOKEN_BUCKET and bucket.startswith(_TABLE_PREFIX)
+
+
+def _holds_completions(name: KeyName) -> bool:
+    """True for the key of an item's completion records (`data.tables.completions`)."""
+    return name[0].startswith(_TABLE_PREFIX) and _COMPLETIONS_KEY_PATTERN.match(name[1]) is not None
+
+
+def is_single_write(name: KeyName, other: KeyName) -> bool:
+    """True if a commit of only these two keys leaves no trace in `name`, because one of them just detects retries."""
+    return is_token_of(name[0], other[0]) or _holds_completions(name) or _holds_completions(other)
 
 
 def trace_in_bucket(bucket: bytes, written: Iterable[bytes]) -> int:
@@ -64,9 +78,15 @@ def trace_left_by(pending: Pending, key: bytes) -> int:
     `ACROSS_BUCKETS`, but the primary always gets it. If the primary is a token, which `protocol.primary_of` avoids, the
     intent cannot tell whether other tables were written.
     """
-    bucket = bucket_of_storage_key(key)
-    others = [name[0] for commit_record in pending.commit_records for name in commit_record.keys]
+    _, bucket, key_in_bucket = split_storage_key(key)
+    name = (bucket, key_in_bucket)
+    others = [
+        other[0]
+        for commit_record in pending.commit_records
+        for other in commit_record.keys
+        if len(commit_record.keys) > 1 or not is_single_write(name, other)
+    ]
     trace = trace_in_bucket(bucket, others) if others else 0
-    if pending.intent is not None and pending.intent.write:
+    if pending.intent is not None and pending.intent.write and not _holds_completions(name):
         trace |= WRITTEN if pending.intent.primary[0] == bucket else ANY
     return trace

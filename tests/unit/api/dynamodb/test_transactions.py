@@ -6,6 +6,8 @@ import pytest
 
 from quorate.base.keyspace import bucket_name, slot_of_name
 from quorate.base.limits import SLOTS
+from quorate.data.tables.completions import Attempt
+from quorate.node.consistent.transactions import one_round
 from quorate.values.transactions.traces import ACROSS_BUCKETS, WRITTEN
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, item
 from tests.unit.api.dynamodb.requests import increment_entry
@@ -128,3 +130,27 @@ def test_a_token_does_not_make_a_table_share_its_transactions(size: int, verb: s
     cluster.world.run(1_000)
     assert traced(WRITTEN) - traced(ACROSS_BUCKETS) == {b"dynamodb.alone"}
     assert traced(ACROSS_BUCKETS) == {b"dynamodb.left", b"dynamodb.right"}
+
+
+@pytest.mark.parametrize("needs_intents", [False, True])
+def test_a_completion_record_or_a_token_does_not_make_one_write_a_transaction(
+    needs_intents: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_traced() -> bool:
+        cluster.world.run(1_000)
+        notes = [node.storage.registers.traced.traces().buckets for node in cluster.nodes.values()]
+        return any(name.startswith(b"dynamodb.") for note in notes for name in note)
+
+    if needs_intents:
+        monkeypatch.setattr(one_round, "_fits_one_step", lambda request: False)
+        monkeypatch.setattr(one_round, "_may_take_steps", lambda request, primary: False)
+    cluster = TableCluster(3)
+    cluster.create()
+    update = increment_entry("a", 1)["Update"]
+    replies = [cluster.send("UpdateItem", update, node, attempt=Attempt(f"id{node}", False)) for node in (1, 2, 3)]
+    cluster.until(lambda: all(replies))
+    cluster.ask("TransactWriteItems", TransactItems=[increment_entry("a", 1)], ClientRequestToken="one")
+    assert cluster.items() == [item(pk="a", n=4)]
+    assert not is_traced()
+    cluster.ask("TransactWriteItems", TransactItems=[increment_entry("a", 1), increment_entry("b", 1)])
+    assert is_traced()
