@@ -11,6 +11,11 @@ from quorate.interface.backups.history import OVERDUE_S, SEGMENT_S, utc_text
 from quorate.interface.reports.documents import ClusterDocument
 
 
+def seconds_since(status: ClusterDocument, second: int) -> float:
+    """Measure by the cluster's clock, because that of this machine may be wrong."""
+    return max(0.0, (status.unix_ms / 1000 or time.time()) - second)
+
+
 def _latest_second(status: ClusterDocument) -> int:
     return max((one.report.history.latest_s or 0 for one in status.members if one.report.history), default=0)
 
@@ -32,7 +37,7 @@ def history_lines(status: ClusterDocument) -> list[str]:
     where = f"history in {printable(history.destination.encode())}"
     if not (latest_s := _latest_second(status)):
         return [f"{where}: the nodes know no second that can be restored"]
-    age = duration_text(max(0.0, time.time() - latest_s))
+    age = duration_text(seconds_since(status, latest_s))
     buckets, _ = _exception(status)
     return [f"{where}: can restore up to {utc_text(latest_s)}, {age} ago" + (buckets and f", except {buckets}")]
 
@@ -47,7 +52,7 @@ def history_problems(status: ClusterDocument) -> list[str]:
         for problem, names in nodes_by_problem.items()
     ]
     latest_s = _latest_second(status)
-    if latest_s and (age_s := time.time() - latest_s) > OVERDUE_S:
+    if latest_s and (age_s := seconds_since(status, latest_s)) > OVERDUE_S:
         lines.append(f"The history ends {duration_text(age_s)} ago. If all hosts are lost, so are the writes since.")
     buckets, complete_s = _exception(status)
     # The nodes upload at slightly different times, which briefly leaves these buckets one segment behind.

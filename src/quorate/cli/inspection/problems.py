@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterable
 
-from quorate.cli.inspection.history import history_problems
+from quorate.cli.inspection.history import history_problems, seconds_since
 from quorate.cli.inspection.links import network_lines, unstable_lines
 from quorate.cli.inspection.overload import overload_lines
 from quorate.cli.output.regions import regions_behind, small_region_warnings
@@ -54,7 +53,7 @@ def troubled_nodes(status: ClusterDocument) -> set[str]:
 def backup_age_s(status: ClusterDocument) -> float | None:
     """Return the time since the last good backup began, or None if no node has recorded one."""
     began_s = max(member.report.last_backup_s or 0 for member in status.members)
-    return max(0.0, time.time() - began_s) if began_s else None
+    return seconds_since(status, began_s) if began_s else None
 
 
 def state_lines(states: dict[tuple[str, str], list[str]]) -> list[str]:

@@ -281,7 +281,7 @@ function ofCluster(cluster, transfers) {
   const backlog = sum(reports.map((report) => report.sweep?.backlog ?? 0));
   if (backlog >= BACKLOG_SHOWN_MIN)
     add("warning", `About ${counted(backlog, "deleted or expired key")} are overdue for removal.`);
-  const backupAgeS = Date.now() / 1000 - lastBackupS(cluster);
+  const backupAgeS = cluster.unix_ms / 1000 - lastBackupS(cluster);
   if (lastBackupS(cluster) && backupAgeS > BACKUP_LATE_S)
     add(
       "warning",

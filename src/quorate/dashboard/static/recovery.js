@@ -6,7 +6,7 @@ const OVERDUE_S = 300;
 
 const histories = ({ members }) => members.map((member) => member.report.history).filter(Boolean);
 const latestS = (cluster) => Math.max(0, ...histories(cluster).map((history) => history.latest_s ?? 0));
-const ageS = (cluster) => Math.max(0, Date.now() / 1000 - latestS(cluster));
+const ageS = (cluster) => Math.max(0, cluster.unix_ms / 1000 - latestS(cluster));
 
 /** A sentence about the latest second that can be restored, or "" if the cluster keeps no history. */
 export function recoveryNote(cluster) {

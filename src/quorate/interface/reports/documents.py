@@ -163,6 +163,8 @@ class ClusterDocument(Admin, frozen=True):
     network: NetworkDocument = msgspec.field(default_factory=NetworkDocument)
     is_local: bool = False
     """True if `quorate up` or `quorate.local()` runs the answering node."""
+    unix_ms: int = 0
+    """The time by the answering node's clock. A node of 0.16 does not report it."""
 
     @cached_property
     def document(self) -> dict[str, Any]:

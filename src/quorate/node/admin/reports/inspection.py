@@ -286,6 +286,7 @@ class Inspection(Component):
             links=combine_links(members),
             unstable_pairs=unstable_pairs(members),
             is_local=self.is_local,
+            unix_ms=self._ports.clock.wall_ms(),
         )
         return replace(
             status, warnings=self._warnings(status), network=describe_network(status, self._bucket_quorums())
