@@ -359,7 +359,7 @@ class CurrentRing(LocalRing):
     def newer(self, version: int, timeout_ms: float) -> Wait[bool]:
         """Wait until this node has a ring newer than `version`. False if it has none after `timeout_ms`."""
         wait = Wait[bool](lambda resume: self.when_newer(version, lambda: resume(True)))
-        return within(self._ports, wait, max(0.0, timeout_ms))
+        return within(self._ports, wait, max(0.0, timeout_ms), late=False)
 
     def _deliver_parked_messages(self) -> None:
         parked, self._parked_messages = self._parked_messages, []

@@ -45,18 +45,18 @@ def pause(ports: Ports, delay_ms: float) -> Wait[None]:
     return Wait(start)
 
 
-def within(ports: Ports, wait: Wait[bool], timeout_ms: float) -> Wait[bool]:
-    """Return the result of `wait`, or False if it has not ended after `timeout_ms`."""
+def within(ports: Ports, wait: Wait[T], timeout_ms: float, late: T) -> Wait[T]:
+    """Return the result of `wait`, or `late` if it has not ended after `timeout_ms`."""
 
-    def start(resume: Callable[[bool], None]) -> None:
+    def start(resume: Callable[[T], None]) -> None:
         waiting = [resume]
 
-        def end(result: bool) -> None:
+        def end(result: T) -> None:
             if waiting:
                 waiting.pop()(result)
 
         wait.start(end)
-        ports.scheduler.call_later(timeout_ms, lambda: end(False))
+        ports.scheduler.call_later(timeout_ms, lambda: end(late))
 
     return Wait(start)
 

@@ -128,7 +128,8 @@ class MultiPutService:
     async def _answer(self, question: MultiPutsAsk) -> MultiPutsReply:
         node = self._node
         running = [time for time in question.shared_times if time in self._waiting_by_time]
-        await together([within(node.ports, Wait(partial(self._when_ended, time)), _HOLD_MS) for time in running])
+        ends = [Wait[bool](partial(self._when_ended, time)) for time in running]
+        await together([within(node.ports, end, _HOLD_MS, late=False) for end in ends])
         ended: dict[int, list[int] | None] = {}
         room = LISTED_KEYS_MAX
         for time in question.shared_times:

@@ -21,6 +21,7 @@ from quorate.dynamo.quorum.routing import OUTDATED_DATA_ERROR
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
+from quorate.net.waits import within
 from quorate.node.available.plain.put import ExtendedPut, SecondRound
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
@@ -73,16 +74,13 @@ class ReplacingRound(SecondRound):
         sent = decode_record(body)
         reported = merge_conflict_reports(sent, [message.others for message in put.conflicts])
         copies = [decode_record(message.held) for message in put.conflicts if message.held]
-        waiting = [put.reply]
 
         def fail(text: str) -> None:
-            if waiting:
-                waiting.pop()(node.load.count_failed_put(Failure("unknown", text)))
+            put.reply(node.load.count_failed_put(Failure("unknown", text)))
 
         def go_on(reset: Record | None) -> None:
-            if waiting:
-                first = FirstRound(body, reported, reset)
-                begin_second_round(node, put.key, first, put.tally.needed, limit, put.plan.strict, waiting.pop())
+            first = FirstRound(body, reported, reset)
+            begin_second_round(node, put.key, first, put.tally.needed, limit, put.plan.strict, put.reply)
 
         if not (is_allowed and put.limits):
             fail(_TIMED_OUT_TEXT)
@@ -92,8 +90,8 @@ class ReplacingRound(SecondRound):
             go_on(None)
             return
         reset = make_follow_up_record(sent, reported, copies)
-        node.ports.scheduler.call_later(max(1, limit.left_ms()), lambda: fail(_TIMED_OUT_TEXT))
-        node.storage.page_merges.fetched(0, put.key, encode_record(reset)).start(
+        fetching = node.storage.page_merges.fetched(0, put.key, encode_record(reset))
+        within(node.ports, fetching, max(1, limit.left_ms()), late=False).start(
             lambda fetched: go_on(reset) if fetched else fail(_NOT_FETCHED_TEXT)
         )
 

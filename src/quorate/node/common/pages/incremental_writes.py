@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Code, Failure
-from quorate.net.waits import pause, run
+from quorate.net.waits import Wait, pause, run, within
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.values.collections.long_writes import precompute_in_steps
@@ -101,15 +101,10 @@ async def _precompute(
 def select_in_background(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _OnDone) -> None:
     """Filter a large collection in the background, as `wanted` describes, and call `then`. Give up after half the time
     until `ends_ms`, to leave the rest for the write itself."""
-    waiting = [then]
-
-    def end(failure: Failure | None) -> None:
-        if waiting:
-            waiting.pop()(failure)
-
+    select = partial(node.storage.pages.source().select, wanted)
     patience_ms = (ends_ms - node.ports.clock.monotonic_ms()) / 2
     if patience_ms < 1:
-        end(_BEING_SELECTED_FAILURE)
+        then(_BEING_SELECTED_FAILURE)
+        select(lambda failure: None)  # A retry will find the selection ready.
     else:
-        node.ports.scheduler.call_later(patience_ms, lambda: end(_BEING_SELECTED_FAILURE))
-    node.storage.pages.source().select(wanted, end)
+        within(node.ports, Wait[Failure | None](select), patience_ms, _BEING_SELECTED_FAILURE).start(then)

@@ -203,7 +203,7 @@ class Sizes:
             if not unsynced.wait(latest, resume):
                 resume(False)
 
-        return not self._peers.has_withdrawn and await within(self._ports, Wait(wait), SYNC_WAIT_MS)
+        return not self._peers.has_withdrawn and await within(self._ports, Wait(wait), SYNC_WAIT_MS, late=False)
 
 
 def _outliers(replies: dict[int, SizesReply]) -> list[int]:
