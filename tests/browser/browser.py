@@ -50,7 +50,7 @@ class Page:
     def open(self, view: str = "overview") -> None:
         """Open the page again, without any earlier state."""
         self.driver.get("about:blank")
-        self.driver.traffic.take()
+        self.driver.traffic.forget()
         self.driver.get(f"{self.origin}/ui/#{view}")
         try:
             self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED_STATES, "the node has answered")
@@ -149,9 +149,11 @@ class Page:
         """Check that the console has only errors that match `errors_of`, and that the page has contacted no other
         host."""
         errors, urls = self.driver.traffic.take()
-        assert [text for text in errors if not any(expected in text for expected in errors_of)] == []
+        unexpected = [text for text in errors if not any(expected in text for expected in errors_of)]
+        assert not unexpected, unexpected
         # The browser loads its own start page before ours.
-        assert [url for url in urls if not url.startswith((self.origin + "/", "data:", "chrome"))] == []
+        foreign = [url for url in urls if not url.startswith((self.origin + "/", "data:", "chrome"))]
+        assert not foreign, foreign
 
 
 def create_orders(dynamodb: Any, name: str, count: int) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -29,11 +30,17 @@ class Traffic:
     def __init__(self, driver: Any) -> None:
         self.errors: list[str] = []
         self.urls: list[str] = []
+        self._since_ms = 0.0
         driver.script.add_preload_script(_LOG_POLICY_VIOLATIONS)
         driver.script.add_console_message_handler(self._on_log_entry)
         driver.script.add_javascript_error_handler(self._on_log_entry)
-        driver.network.add_event_handler("before_request", lambda event: self.urls.append(event["request"]["url"]))
-        driver.network.add_event_handler("response_started", lambda event: self._on_response(event["response"]))
+        driver.network.add_event_handler("before_request", self._on_request)
+        driver.network.add_event_handler("response_started", self._on_response)
+
+    def forget(self) -> None:
+        """Drop all events until now, including those that are still on their way from the browser."""
+        self._since_ms = time.time() * 1_000
+        self.take()
 
     def take(self) -> tuple[list[str], list[str]]:
         """Return the errors and the requested URLs since the last call."""
@@ -42,12 +49,18 @@ class Traffic:
         return taken
 
     def _on_log_entry(self, entry: Any) -> None:
-        if entry.level in ("warn", "error"):
+        if entry.level in ("warn", "error") and entry.timestamp >= self._since_ms:
             self.errors.append(entry.text)
 
-    def _on_response(self, response: dict[str, Any]) -> None:
-        if response["status"] >= 400 and response["status"] != 401:  # The browser answers 401 with its password.
-            self.errors.append(f"{response['url']} has a status of {response['status']}")
+    def _on_request(self, event: dict[str, Any]) -> None:
+        if event["timestamp"] >= self._since_ms:
+            self.urls.append(event["request"]["url"])
+
+    def _on_response(self, event: dict[str, Any]) -> None:
+        url, status = event["response"]["url"], event["response"]["status"]
+        # The browser answers 401 with its password.
+        if status >= 400 and status != 401 and event["timestamp"] >= self._since_ms:
+            self.errors.append(f"{url} has a status of {status}")
 
 
 class Chromium(webdriver.Chrome):
