@@ -34,6 +34,14 @@ window.alarms = [];
 new MutationObserver(() => ["warning", "error"].includes(banner.dataset.level) && alarms.push(banner.textContent))
   .observe(banner, { subtree: true, childList: true, attributes: true });
 """
+FAIL_LIST_OF_MEMBERS = """
+const fetched = window.fetch;
+window.fetch = (url, options) => url.endsWith("/cluster/members")
+  ? Promise.resolve(new Response('{"detail": "the list is unavailable"}', { status: 503 }))
+  : fetched(url, options);
+window.restoreFetch = () => { window.fetch = fetched; };
+"""
+SKIP_A_MINUTE = "const now = performance.now.bind(performance); performance.now = () => now() + 60000"
 EXPLAIN = """
 const [cluster, done] = arguments;
 Promise.all([import("./experiments.js"), import("./health.js")]).then(([{ explainFaults }, { judge }]) =>
@@ -249,6 +257,17 @@ def test_the_walk_offers_to_end_a_fault_that_is_not_its_own(page, terminal, acti
     page.press("walk-next")
     wait_for_step(page, "Store")
     assert page.driver.execute_script("return alarms") == []
+
+
+def test_a_long_wait_ends_with_its_cause_and_the_walk_continues_when_that_is_gone(page):
+    page.driver.execute_script(FAIL_LIST_OF_MEMBERS)
+    page.until(lambda: "unavailable" in page.text("walk-status"), "the walk waits")
+    assert not page["walk-next"].is_enabled()
+    page.driver.execute_script(SKIP_A_MINUTE)
+    wait_for_detour(page, "stalled", "unavailable")
+    assert page["walk-next"].is_enabled()
+    page.driver.execute_script("restoreFetch()")
+    wait_for_step(page, "Store")
 
 
 def test_two_tabs_and_a_reload_continue_one_walk(page):

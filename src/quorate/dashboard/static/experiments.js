@@ -2,7 +2,7 @@
 
 import { commandLine } from "./local.js";
 
-const RETURN_MS = 30000; // After this long, a node that is not back has a real problem.
+export const RETURN_MS = 30000; // After this long, a node that is not back has a real problem.
 const UNSTABLE_MS = 300000; // The nodes report lost connections for this long.
 
 /** For each state of a process that is a fault: its kind in /v1/cluster, its text, and the action that ends it. */

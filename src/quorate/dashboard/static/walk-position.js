@@ -1,10 +1,10 @@
 // Derives from a scene where the guided walk stands. No record of clicks takes part, so a terminal, another tab and a
 // reload cannot mislead it.
 //
-// A position has a `phase`: "ready" at a `step` of the story, "waiting" for the nodes, "blocked" by a fault that the
-// `next` action ends, or "lost" if only a new cart can continue the story.
+// A position has a `phase`: "ready" at a `step` of the story, "waiting" for the nodes, "stalled" if that takes too long,
+// "blocked" by a fault that the `next` action ends, or "lost" if only a new cart can continue the story.
 
-import { FAULTS } from "./experiments.js";
+import { FAULTS, RETURN_MS } from "./experiments.js";
 import { shown } from "./names.js";
 import { BUCKET, copyOn, hintHoldersFor, isMember, valuesIn } from "./walk-scene.js";
 import { CARTS, list, localAction, missingProperties, stepsFor } from "./walk-steps.js";
@@ -22,6 +22,16 @@ export function locate(scene) {
   if (!step) return scene.isCut ? untimelyCut(scene) : changeOfOrder(scene);
   if (step.waitsFor?.(scene)) return { phase: "waiting", reason: step.waitsFor(scene) };
   return { phase: "ready", step, next: steps[steps.indexOf(step) + 1], ...step.explain(scene) };
+}
+
+/** The position of a walk that has been waiting for `waitedMs`. */
+export function afterWaiting({ reason }, waitedMs) {
+  if (waitedMs < RETURN_MS) return { phase: "waiting", reason };
+  return {
+    phase: "stalled",
+    title: "This takes longer than it should",
+    text: `The cause: ${reason}. The walk continues by itself when that changes. The Cluster view shows what the nodes are doing.`,
+  };
 }
 
 function changeOfCart({ place }) {

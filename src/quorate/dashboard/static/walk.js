@@ -5,7 +5,7 @@ import { byId, h, prose, say, show } from "./dom.js";
 import { actOn } from "./local.js";
 import { linkTo } from "./names.js";
 import { showPlace } from "./ring.js";
-import { locate } from "./walk-position.js";
+import { afterWaiting, locate } from "./walk-position.js";
 import { BUCKET, findUnusedKey, isMember, observe, readNotes, writeNotes } from "./walk-scene.js";
 import { depart, hasCandidate, stepsFor, store, wipe } from "./walk-steps.js";
 
@@ -19,6 +19,7 @@ let queue = Promise.resolve(); // Looks and clicks take turns, so that no step r
 let isLookQueued = false;
 const clicks = new Set(); // The buttons whose work has not ended.
 let storesWhenReady = false; // A click on Start also takes the first step.
+let waitingSinceMs = null;
 let timer = 0;
 
 /** `onStep` is called when a step has changed the cluster. */
@@ -59,6 +60,7 @@ function onClick(name, work) {
       .then(() => work(offered))
       .catch((error) => say(byId("walk-result"), `That did not work: ${error.message}.`, true));
     clicks.delete(name);
+    waitingSinceMs = null;
     refresh();
     await look();
   });
@@ -75,6 +77,8 @@ async function look() {
     if (error.status === undefined) reportError(error);
     position = { phase: "waiting", reason: error.message }; // Requests may fail while nodes come and go.
   }
+  waitingSinceMs = position?.phase === "waiting" ? (waitingSinceMs ?? performance.now()) : null;
+  if (waitingSinceMs !== null) position = afterWaiting(position, performance.now() - waitingSinceMs);
   if (titleBefore && titleBefore !== position?.title) say(byId("walk-result"), "");
   draw();
   if (position?.phase === "waiting") {
@@ -87,7 +91,7 @@ async function look() {
 
 const note = (changes) => writeNotes(cluster, { ...readNotes(cluster), ...changes });
 
-const offerOf = (at) => (at?.phase === "lost" ? "Restart the walk" : at?.next?.label(scene));
+const offerOf = (at) => (["lost", "stalled"].includes(at?.phase) ? "Restart the walk" : at?.next?.label(scene));
 
 /** If the nodes have moved on since the button was drawn, the walk only shows their new state. */
 async function takeOffer(offered) {
@@ -121,6 +125,7 @@ function draw() {
   card.dataset.phase = phase;
   if (phase === "idle") drawIntroduction();
   else drawControls(phase);
+  if (position) drawStory();
   if (scene) drawScene();
   // The title holds the focus while the buttons are disabled.
   if (hasMovedOn && document.activeElement === byId("walk-title") && phase !== "waiting")
@@ -168,6 +173,9 @@ function drawScene() {
   drawCopies("walk-copies", place, shown);
   write("walk-summary", place.summary);
   byId("walk-key").href = linkTo(BUCKET, key);
+}
+
+function drawStory() {
   // While the nodes work, the last text stays.
   write("walk-title", position.title ?? (byId("walk-title").textContent || "The nodes are at work"));
   if (position.text) write("walk-text", position.text);
