@@ -13,6 +13,7 @@ from tests.browser.console import (
     BUSY_MACHINE_ERRORS,
     HOSTILE_MARKUP,
     HOUR_S,
+    answer,
     request_cart_key,
     typed,
 )
@@ -81,6 +82,7 @@ def test_the_console_merges_siblings_and_asks_to_confirm_a_delete(page: Page, no
     assert not client.exists("carts:dana")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("value", [b"\xff\x00\xfe", b"one\r\ntwo\r\n", b"one\rtwo\n"])
 def test_choosing_a_sibling_in_the_console_stores_its_exact_bytes(page: Page, node: Cluster, value: bytes) -> None:
     for one in (value, b"text"):
@@ -206,6 +208,37 @@ def test_enter_saves_a_single_line_and_adds_to_several(page: Page, client: Any) 
     page["value"].send_keys(Keys.END, Keys.SHIFT, Keys.ENTER, Keys.NULL, "b", Keys.ENTER, "c")
     page["value"].send_keys(Keys.CONTROL, Keys.ENTER)
     page.until(lambda: client.get("carts:line") == b"7\nb\nc", "the lines are saved")
+
+
+@pytest.mark.parametrize("area", ["value", "member-value-0"])
+def test_text_that_is_typed_during_a_save_does_not_conflict_with_that_save(page: Page, client: Any, area: str) -> None:
+    type_and_save_twice = """const area = document.getElementById(arguments[0]);
+        for (area.value of ["1", "12"]) {
+          area.dispatchEvent(new Event("input"));
+          area.dispatchEvent(new KeyboardEvent("keydown", { key: "Enter", bubbles: true }));
+        }"""
+    name = f"carts:quick-{area}"
+    is_string = area == "value"
+    client.execute_command(*(("SET", name, "0") if is_string else ("HSET", name, "f", "0")))
+    page.open_key("carts", f"quick-{area}")
+    page.driver.execute_script(type_and_save_twice, area)
+    page.until(lambda: "not saved yet" in page.text("entry-result"), "the first text is saved")
+    assert typed(page, area) == "12"
+    page.edit(area.replace("value", "save"))
+    assert (client.get(name) if is_string else client.hget(name, "f")) == b"12"
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
+
+
+def test_a_value_with_invisible_bytes_is_edited_as_base64(page: Page, client: Any) -> None:
+    client.set("carts:bits", b"\x00\x01")
+    page.open_key("carts", "bits")
+    assert typed(page, "value") == "AAE="
+    page.fill("value", "no base64!")
+    assert answer(page, "entry-result", "save").startswith("Not saved")
+    page.fill("value", "AAI=")
+    page.edit("save")
+    assert client.get("carts:bits") == b"\x00\x02"
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_the_result_and_the_row_stay_in_sight_after_a_save_far_down(page: Page, client: Any) -> None:

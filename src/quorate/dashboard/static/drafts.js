@@ -20,7 +20,8 @@ export function draftsOf(bucket, key) {
 }
 
 export class Drafts {
-  /** By field: `{label, value, stored, isOvertaken}`. `stored` is what the user meant to replace. */
+  /** By field: `{label, value, stored, saved, isOvertaken}`. `stored` is what the user meant to replace, and `saved`
+   * is an earlier text of theirs, which was saved while they typed on. */
   #drafts = new Map();
   /** The fields of the latest drawing: `{label, stored}`. */
   #fields = new Map();
@@ -46,6 +47,7 @@ export class Drafts {
   bind({ id, label, initial = "", stored = initial }, make) {
     this.#fields.set(id, { label, stored });
     const draft = this.#drafts.get(id);
+    if (draft && equal(draft.saved, stored)) draft.stored = stored;
     if (draft && equal(draft.value, stored)) this.#drafts.delete(id);
     else if (draft) Object.assign(draft, { label, isOvertaken: draft.isOvertaken || this.#isOutdated(id) });
     const made = make(draft?.value ?? initial);
@@ -81,7 +83,10 @@ export class Drafts {
   sending(ids) {
     const sent = ids.map((id) => [id, this.#drafts.get(id)]);
     return () => {
-      for (const [id, draft] of sent) if (this.#drafts.get(id) === draft) this.#drafts.delete(id);
+      for (const [id, draft] of sent) {
+        if (this.#drafts.get(id) === draft) this.#drafts.delete(id);
+        else if (this.has(id)) this.#drafts.get(id).saved = draft?.value;
+      }
     };
   }
 

@@ -12,6 +12,8 @@ import { memberEditor } from "./member-editor.js";
 import { shown } from "./names.js";
 import { stringEditor } from "./string-editor.js";
 
+const TTL_S_MAX = 100 * 365 * 86400; // The nodes' limit.
+
 /** `actions` has `edit`, `reload()` and `turnTo(view)`. */
 export function drawEntry(open, actions) {
   const { bucket, key, seen: entry, view, drafts, locked, absence } = open;
@@ -121,7 +123,7 @@ function searchForm(view, type, turnTo) {
 
 function ttlForm({ ttl_ms: ttlMs, context }, { drafts, edit }) {
   const seconds = drafts.bind({ id: "ttl", label: "TTL" }, (value) =>
-    lineField(value, { id: "ttl-seconds", type: "number", min: 1, required: true }),
+    lineField(value, { id: "ttl-seconds", type: "number", min: 1, max: TTL_S_MAX, required: true }),
   );
   const expire = (ttl) => edit({ action: "expire", ttl, context }, ["ttl"]);
   return form(

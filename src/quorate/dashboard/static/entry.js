@@ -8,6 +8,7 @@ import { draftsOf } from "./drafts.js";
 import { absenceText, changesBetween, expiryText, refusalText } from "./entry-changes.js";
 import { hideReplicas, showReplicas } from "./entry-replicas.js";
 import { drawEntry } from "./entry-view.js";
+import { isBadBase64 } from "./fields.js";
 import { follow, isForbidden, refresh } from "./follow.js";
 import { escaped, same, shown } from "./names.js";
 import { failureText } from "./outcome.js";
@@ -18,7 +19,7 @@ const POLL_MS = 1000;
 const FIRST_PAGE = { after: null, text: "", reverse: false };
 /** `{bucket, key, view, drafts, seen, latest, absence, locked, error, reading}`. Replies for another one are dropped. */
 let current = null;
-const unsent = new Set(); // Edits as JSON, so that a double click sends one.
+const unsent = new Set(); // The targets of edits. A second edit of one would carry the version that the first replaces.
 let sending = Promise.resolve();
 
 export function setUpEntry() {
@@ -126,13 +127,15 @@ function drawNews(changes) {
 
 /** Queue an edit that the user has made while `seen` was shown. */
 function submit(own, seen, edit, fieldIds) {
-  const id = JSON.stringify([own.bucket, own.key, edit]);
   const removes = edit.action === "delete" || edit.action === "remove" || edit.value === null;
+  const id = JSON.stringify([own.bucket, own.key, removes ? edit : fieldIds]);
   const outdated = removes ? [] : own.drafts.outdated(fieldIds);
   if (outdated.length) {
     own.drafts.acknowledge(fieldIds);
     const advice = "Compare your text with what is stored now, and save again to replace that.";
     say(byId("entry-result"), `Not done: the ${outdated[0]} has changed since you began to type. ${advice}`, true);
+  } else if (isBadBase64(edit.value)) {
+    say(byId("entry-result"), "Not saved: this value is binary, and your text is not valid base64.", true);
   } else if (!unsent.has(id)) {
     unsent.add(id);
     const onSaved = own.drafts.sending(fieldIds);
@@ -169,5 +172,7 @@ async function apply(own, { seen, edit, fieldIds, removes, onSaved }) {
   const done = removes ? "Deleted." : "Saved.";
   if (own.error) return report(`${done} But the key cannot be read now: ${own.error.message}.`, true);
   const hasSibling = isShown && edit.action === "save" && own.seen.siblings.length > 1;
-  return report(hasSibling ? "Saved as a sibling, because another client has written too. Merge the values." : done);
+  if (hasSibling) return report("Saved as a sibling, because another client has written too. Merge the values.");
+  const hasNewerText = !removes && fieldIds.some((id) => own.drafts.has(id));
+  return report(hasNewerText ? `${done} What you have typed since is not saved yet.` : done);
 }

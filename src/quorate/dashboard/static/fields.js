@@ -1,14 +1,16 @@
-// Form fields for stored values. Each is `{area, read, binary}`. A value that a text field would alter is edited as base64.
+// Form fields for stored values. Each is `{area, read, binary}`. A value that a text field would alter or hide is
+// edited as base64.
 
 import { h } from "./dom.js";
 import { bytesOf } from "./names.js";
 
 export const KEYS_HINT = "Enter saves a single line, and Shift+Enter adds a line. Ctrl+Enter always saves.";
+const INVISIBLE = /[\x00-\x08\x0e-\x1f]/;
 
 /** A field for a value of any length. Browsers turn carriage returns into line feeds. */
 export function field(value, props) {
   const crlf = typeof value === "string" && value.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(value);
-  const binary = typeof value !== "string" || (!crlf && value.includes("\r"));
+  const binary = typeof value !== "string" || INVISIBLE.test(value) || (!crlf && value.includes("\r"));
   const area = h("textarea", { spellcheck: "false", ...props });
   area.value = binary
     ? (value.base64 ?? btoa(Array.from(bytesOf(value), (byte) => String.fromCharCode(byte)).join("")))
@@ -17,6 +19,10 @@ export function field(value, props) {
     binary ? { base64: area.value.replace(/\s/g, "") } : crlf ? area.value.replaceAll("\n", "\r\n") : area.value;
   return { area, read, binary };
 }
+
+/** True if `value` was read from a binary field whose text cannot be decoded. */
+export const isBadBase64 = (value) =>
+  value?.base64 !== undefined && (value.base64.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(value.base64));
 
 /** A field for one line of text. */
 export function lineField(value, props) {

@@ -64,7 +64,7 @@ function memberRow(type, member, index, editing) {
         scope: "row",
         class: TYPES[type].appends ? "mono" : `mono text${cell && type !== "sorted-set" ? "" : " wide"}`,
       },
-      shown(name),
+      shown(name) || "(empty)",
     ),
     cell,
     h(
