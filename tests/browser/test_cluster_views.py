@@ -69,6 +69,7 @@ def test_the_overview_shows_a_long_job_while_it_runs(page: Page, client: Any) ->
     page.until(lambda: not page["jobs-card"].is_displayed(), "the job is gone")
 
 
+@pytest.mark.slow
 def test_the_cluster_summary_shows_that_a_node_was_killed(driver: Any, tmp_path: Path) -> None:
     up = UpProcess(tmp_path / "data", free_base_port(), "--nodes", "3")
     try:

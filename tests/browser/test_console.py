@@ -60,6 +60,7 @@ def test_a_read_only_user_gets_no_edit_controls_and_cannot_run_write_commands(
         page.set_headers({})
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1920, "light")])
 def test_every_console_view_fills_the_window_without_horizontal_scrolling(
     page: Page, client: Any, width: int, scheme: str

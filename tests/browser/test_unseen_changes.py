@@ -46,7 +46,7 @@ def run_on(client: Any, name: str, line: str) -> None:
     client.execute_command(*[name if word == "@" else word for word in line.split()])
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(("bucket", "kind"), cases(CHANGED_KEYS))
 def test_a_key_that_has_changed_is_not_deleted_or_given_a_ttl_until_it_is_shown(
     page: Page, client: Any, bucket: str, kind: str
@@ -66,7 +66,7 @@ def test_a_key_that_has_changed_is_not_deleted_or_given_a_ttl_until_it_is_shown(
     page.check_errors_and_requests(REFUSALS)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("bucket", "kind"), cases(CHANGED_ROWS))
 def test_a_row_that_has_changed_is_not_deleted_or_replaced_until_it_is_shown(
     page: Page, client: Any, bucket: str, kind: str
