@@ -41,7 +41,7 @@ from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
-from quorate.data.tables.storage import decoded, encode, load, privileged_session, put_request, store
+from quorate.data.tables.storage import decoded, encode, load, privileged_session, put_request, store, transact
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.values import SET_TYPES, kind_of
 from quorate.data.tables.writes import Write, Written
@@ -60,11 +60,12 @@ PAGE_BYTES: Final = 4 * KIB
 """A page is full with 1,024 evicted ids."""
 _PAGES_READ_MAX: Final = 256
 _PAGE_TTL_MS: Final = 2 * TOKEN_TTL_MS
+_NO_REPLY: Final = msgspec.Raw(b"null")
 _OUTCOME_FORGOTTEN: Final = Failure(
     "unknown", "an earlier attempt may have been done, but too many later writes hide its outcome; read the item"
 )
 _REPLY_LOST: Final = Failure(
-    "unknown", "an earlier attempt was applied, but its reply was too large to store; read the item"
+    "unknown", "an earlier attempt was applied, but its reply was erased or too large to store; read the item"
 )
 
 Reply = dict[str, Any]
@@ -169,13 +170,33 @@ async def _store_page(session: Session, catalog: Catalog, page: _Page) -> None:
         await store(session, _page_key(page.name()), page, _PAGE_TTL_MS)
 
 
+def _completions_key(item_key: Key) -> Key:
+    return item_key[0], b"r" + item_key[1][1:]
+
+
+async def erase_replies(session: Session, item_key: Key) -> None:
+    """Remove an item's values from its completion records. The updates still count as applied."""
+    key = _completions_key(item_key)
+
+    async def erase(inside: Session) -> None:
+        if (completions := await load(inside, key, _COMPLETIONS_DECODER)) is not None:
+            kept = [one if bytes(one.reply) == b"{}" else replace(one, reply=_NO_REPLY) for one in completions.kept]
+            await inside.put(_put_completions(key, replace(completions, kept=kept), inside.now_ms()))
+
+    if (await session.get(key)).found:
+        await transact(session, [key], erase)
+
+
+def _put_completions(key: Key, completions: _Completions, now_ms: int) -> PutRequest:
+    return replace(put_request(key, completions, COMPLETION_TTL_MS), expiry_ms=now_ms + COMPLETION_TTL_MS)
+
+
 class _UpdateOnceGuard:
     """Keeps an update from running twice: it looks for the request's completion record before the write, and stores one
     with the write. It implements `writes.RepeatGuard`."""
 
     def __init__(self, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]) -> None:
-        bucket, item_key = write.key
-        self.key = bucket, b"r" + item_key[1:]
+        self.key = _completions_key(write.key)
         self.outcome: Reply | Failure = _OUTCOME_FORGOTTEN
         """The result of the transaction's latest run."""
         self.full_page: _Page | None = None
@@ -237,14 +258,13 @@ class _UpdateOnceGuard:
             self._attempt.request_id,
             now_ms,
             self._attempt.is_retry,
-            msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
+            msgspec.Raw(reply) if len(reply) <= REPLY_BYTES_MAX else _NO_REPLY,
         )
         completions = _add_and_evict(self._completions, new)
         if (page := completions.evicted) is not None and len(page.ids) >= PAGE_BYTES:
             self.full_page = page
             completions.evicted = _Page(b"", page.name(), completions.lost_ms)
-        put = put_request(self.key, completions, COMPLETION_TTL_MS)
-        return replace(put, expiry_ms=now_ms + COMPLETION_TTL_MS)
+        return _put_completions(self.key, completions, now_ms)
 
 
 def _short_id(request_id: str) -> bytes:
