@@ -204,12 +204,12 @@ class BucketRestore:
         return not (loader.too_large or loader.skipped)
 
     def _describe_losses(self, link: Link) -> Iterator[str]:
-        backup = self.backup
+        backup, revives = self.backup, self.expired_ttl_s is not None
         if self.replace and self._is_whole:
-            yield from _losses_in_cluster(backup, link)
+            yield from _losses_in_cluster(backup, link, revives)
         elif self.replace:
             for source, target in self._targets.items():
-                yield from losses_in_bucket(link, target, _describe_replacement(backup, source))
+                yield from losses_in_bucket(link, target, _describe_replacement(backup, source, revives))
 
     def _read_members(self) -> list[Member]:
         """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
@@ -352,7 +352,9 @@ class BucketRestore:
         return "To finish the restore, run the same command with --replace"
 
 
-def _describe_replacement(backup: Backup, bucket: bytes) -> str:
+def _describe_replacement(backup: Backup, bucket: bytes, revives: bool) -> str:
+    if revives and bucket in backup.buckets:  # The count leaves out expired keys.
+        return f"It will have only the keys of {backup.title}, including those that have expired since"
     if keys := backup.keys_by_bucket.get(bucket):
         return f"It will have only the {keys_text(keys)} of {backup.title}"
     if len(backup.buckets) >= BUCKETS_LISTED_MAX:
@@ -360,12 +362,12 @@ def _describe_replacement(backup: Backup, bucket: bytes) -> str:
     return f"It will be EMPTY, because {backup.title} has none"
 
 
-def _losses_in_cluster(backup: Backup, link: Link) -> Iterator[str]:
+def _losses_in_cluster(backup: Backup, link: Link, revives: bool) -> Iterator[str]:
     """Describe the buckets that lose their keys, beginning with those that the backup lacks."""
     sizes, is_complete = fetch_sizes(link)
     names = sorted(sizes, key=lambda name: (name.encode() in backup.keys_by_bucket, -sizes[name].keys, name))
     for name in names[:_LOSSES_SHOWN_MAX]:
-        yield f"bucket '{name}' has {sizes[name]}. {_describe_replacement(backup, name.encode())}"
+        yield f"bucket '{name}' has {sizes[name]}. {_describe_replacement(backup, name.encode(), revives)}"
     if others := names[_LOSSES_SHOWN_MAX:]:
         yield f"{len(others)} more buckets have {sum(sizes[name].keys for name in others)} keys"
     if not is_complete:

@@ -89,7 +89,8 @@ def diff_command(
             write_bytes(b"".join(line + b"\n" for line in lines))
         destination.check_coverage(states)  # Reading may have revealed damage.
         kinds = ", ".join(f"{counts[kind]:,} {kind}" for kind in ("modified", "created", "deleted"))
-        click.echo(f"{keys_text(counts.total())}: {kinds}", err=as_json)
+        expired = f", {counts['expired']:,} expired" if counts["expired"] else ""
+        click.echo(f"{keys_text(counts.total())}: {kinds}{expired}", err=as_json)
         return INCOMPLETE if destination.report_missing_writes(states) else OK
 
 
@@ -101,6 +102,14 @@ def _differs(change: KeyChange) -> bool:
     return not change.old.state.holds_same(_state_after(change))
 
 
+def _name_change(change: KeyChange) -> str:
+    if not change.old.state.exists:
+        return "created"
+    if _state_after(change).exists:
+        return "modified"
+    return "expired" if change.end is None and change.old.has_expired else "deleted"
+
+
 def _describe(link: Link, keys: BucketKeys, change: KeyChange) -> dict[str, Any]:
     before, after, is_item = change.old.state, _state_after(change), keys.table is not None
     if change.end is not None:
@@ -110,7 +119,7 @@ def _describe(link: Link, keys: BucketKeys, change: KeyChange) -> dict[str, Any]
     entry = {
         "bucket": keys.bucket.decode(),
         **key_fields(change.key),
-        "change": "created" if not before.exists else "modified" if after.exists else "deleted",
+        "change": _name_change(change),
         "before": _saved_value(change.old, is_item),
         "after": value,
         "changed_again": change.step.reason is Reason.CHANGED_AGAIN,
