@@ -126,9 +126,12 @@ def test_the_default_is_the_newest_state_and_never_the_own_damage(operator, make
 def test_expired_keys_are_counted_and_can_get_a_new_ttl(operator):
     operator.send("b", "SET lasting v", "SET text v", "HSET hash a 1", "INCR count", f"ZADD large {LARGE}")
     keys = "text", "hash", "count", "large"
+    operator.send("mortal", "SET old v EX 4")
     operator.send("b", *[f"EXPIRE {key} 4" for key in keys])
     operator.back_up()
     eventually("the keys have expired", lambda: operator.send("b", "EXISTS large") == [0])
+    changes = {key: line["change"] for key, line in diff(operator, "--bucket", "b").items()}
+    assert changes == dict.fromkeys(keys, "expired")
     assert restore(operator, "--bucket", "b", "--as", "c", "--dry-run")["buckets"][0]["expired"] == 4
     assert restore(operator, "--bucket", "b", "--as", "c")["expired"] == 4
     operator.send("b", "SET text other")
@@ -139,6 +142,27 @@ def test_expired_keys_are_counted_and_can_get_a_new_ttl(operator):
         assert operator.send(bucket, "GET text", "HGET hash a", "INCR count", "ZCARD large") == [b"v", b"1", 2, 5_000]
         assert all(3_500 < ttl <= 3_600 for ttl in operator.send(bucket, *[f"TTL {key}" for key in keys]))
         assert operator.send(bucket, "TTL lasting") == [-1]
+    operator.send("mortal", "SET new v")
+    assert "EMPTY" not in operator.restore("--bucket", "mortal", "--replace", "--expired-ttl", "1h")
+    assert operator.send("mortal", "GET old", "GET new") == [b"v", None]
+
+
+@pytest.mark.extended
+def test_a_selection_finds_items_by_partition_key_and_erases_their_stored_replies(operator):
+    table = create_orders(operator)
+    for customer in ("c7", "d1"):
+        table.update_item(
+            Key={"customer": customer, "n": 1}, UpdateExpression="ADD sales :n SET address = :a",
+            ExpressionAttributeValues={":n": 1, ":a": f"home of {customer}"}, ReturnValues="ALL_NEW",
+        )  # fmt: skip
+    listing = "keys", "dynamodb.orders", "--json"
+    assert len(lines_of(operator, *listing, "--prefix", "c7")) == 4
+    assert len(lines_of(operator, *listing, "--prefix", "c7", "--limit", "3")) == 3
+    operator.cluster.output("delete", "dynamodb.orders", "--key", "c7", "--yes")
+    assert len(lines_of(operator, *listing, "--prefix", "c7")) == 2
+    keys = [key for page, _ in operator.link.pages(["KV.KEYS", b"dynamodb.orders"], None) for key in page]
+    stored = repr([operator.link.command("KV.GET", b"dynamodb.orders:" + key) for key in keys])
+    assert (stored.count("home of c7"), stored.count("home of d1")) == (0, 2)
 
 
 @pytest.mark.extended

@@ -10,6 +10,7 @@ import contextlib
 import mimetypes
 import os
 import sys
+from itertools import islice
 from pathlib import Path
 from typing import IO, Any
 
@@ -26,6 +27,7 @@ from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_message
 from quorate.dynamo.ring.buckets import TTL_S_MAX
+from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
@@ -196,7 +198,7 @@ def delete_key(
     "  quorate keys events --prefix '{alice}' --reverse --limit 10",
 )
 @click.argument("bucket")
-@click.option("--prefix", default="", help="Only keys that begin with this.")
+@click.option("--prefix", default="", help="Only keys that begin with this. In a table, it matches the partition key.")
 @click.option("--from", "start", default="", help="With a {tag} in --prefix: start at this text after the prefix.")
 @click.option("--to", "stop", default="", help="With a {tag} in --prefix: end before this.")
 @click.option("--reverse", is_flag=True, help="With a {tag} in --prefix: list the last key first.")
@@ -222,6 +224,12 @@ def keys_command(
         TIMEOUT=timeout_ms
     )
     with cluster.link(patience_ms=timeout_ms) as link:
+        if listing[0] == "KV.KEYS" and _is_partition_key_prefix(cluster, bucket_bytes(bucket), os.fsencode(prefix)):
+            from quorate.cli.selection.cluster_keys import keys_with_prefix  # noqa: PLC0415 - slow to import
+
+            for key in islice(keys_with_prefix(cluster, link, bucket, prefix), limit):
+                write_bytes(json_line(key_fields(key)) if as_json else key_line(key))
+            return
         count = 0
         for page, _ in link.pages(listing, limit):
             count += len(page)
@@ -231,6 +239,15 @@ def keys_command(
             # Ignore a failure of this check, because the listing itself has succeeded.
             with contextlib.suppress(QuorateError):
                 warn_if_unknown(link, bucket_bytes(bucket))
+
+
+def _is_partition_key_prefix(cluster: Cluster, bucket: bytes, prefix: bytes) -> bool:
+    """False if the bucket holds no table, or `prefix` has the form of its stored keys."""
+    if not (prefix and bucket.startswith(BUCKET_PREFIX)) or TABLE_KEY_PATTERN.match(prefix):
+        return False
+    from quorate.cli.connections.table_descriptions import fetch_table  # noqa: PLC0415 - slow to import
+
+    return fetch_table(cluster, bucket) is not None
 
 
 def _listing_command(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:

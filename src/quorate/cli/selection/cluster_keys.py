@@ -64,6 +64,15 @@ def find_keys(link: Link, keys: BucketKeys, window: TimeWindow | None) -> Iterat
             yield key, written
 
 
+def keys_with_prefix(cluster: Cluster, link: Link, bucket: str, prefix: str) -> Iterator[bytes]:
+    """Yield the keys that --prefix selects."""
+    with parse_selection([bucket], KeyOptions(prefix, (), None, None), ClusterClock(cluster)) as selection:
+        name = selection.patterns[0]
+        keys = selection.in_bucket(name, fetch_table(cluster, name))
+        listed = (one.key for start in keys.prefixes() for one in _list_prefix(link, name, start))
+        yield from filter(keys.matches, listed)
+
+
 @contextmanager
 def key_filter(cluster: Cluster, bucket: str, wanted: KeyOptions) -> Iterator[Callable[[bytes], bool]]:
     """Yield a function that is true for the selected keys of `bucket`, or for all if there is no selection."""
