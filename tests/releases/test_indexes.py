@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.releases.deployment import Deployment
 from tests.releases.installed import CURRENT, PREVIOUS
-from tests.support.processes.settled import eventually
 
 NODES = (1, 2, 3)
 
@@ -36,9 +35,6 @@ def check(nodes: Deployment, expected: list[str]) -> None:
 
 
 def test_an_index_answers_during_the_upgrade_and_finds_arrays_at_the_new_level(nodes: Deployment) -> None:
-    def is_ready() -> bool:
-        return nodes.ask("KV.INDEX", "LIST", "posts")["indexes"][0]["state"] == "ready"
-
     nodes.found(PREVIOUS, 3)
     nodes.run(PREVIOUS, "index", "create", "posts", "tags", "tags")
     store(nodes, 1)
@@ -48,5 +44,4 @@ def test_an_index_answers_during_the_upgrade_and_finds_arrays_at_the_new_level(n
         store(nodes, node)
         check(nodes, [f"scalar{number}" for number in NODES[:node]])
     nodes.run(CURRENT, "level", "raise", "--yes")
-    eventually("the arrays are indexed", is_ready)
     check(nodes, [f"{kind}{number}" for kind in ("array", "long", "scalar") for number in NODES])

@@ -121,6 +121,10 @@ class IndexesDocument(Admin, frozen=True):
     """True if so many nodes are down that queries are unavailable. A listing then shows no index as ready."""
 
 
+BUILD_TASK: Final = "index-build"
+"""The name of the task that builds indexes, and of its jobs."""
+
+
 def build_subject(bucket: bytes, index: str) -> str:
     """The subject of the job that builds an index (`base.jobs`)."""
     return f"{bucket.decode(errors='backslashreplace')}:{index}"

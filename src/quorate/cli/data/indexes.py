@@ -20,7 +20,7 @@ from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document, show_line, show_message, show_table
 from quorate.client.index_checks import nothing_indexed_warning
 from quorate.interface.calls.buckets import CreateIndex, DropIndex, ListIndexes
-from quorate.interface.index_queries import IndexDocument, IndexesDocument, build_subject
+from quorate.interface.index_queries import BUILD_TASK, IndexDocument, IndexesDocument, build_subject
 from quorate.interface.reports.documents import NodeJob
 from quorate.interface.reports.reply import document_of
 from quorate.values.indexes.declarations import IndexType
@@ -93,7 +93,7 @@ def _finds_no_key(link: Link, bucket: bytes, name: str) -> bool:
 def _wait_until_built(link: Link, create: CreateIndex, document: IndexesDocument) -> IndexesDocument:
     """Show the progress of the new index, and return the bucket's indexes once it is ready."""
     bucket, name = create.bucket, create.index
-    wanted = ("index-build", build_subject(bucket, name))
+    wanted = (BUILD_TASK, build_subject(bucket, name))
     jobs: list[NodeJob] = []
     due_s = time.monotonic() + JOBS_INTERVAL_S
     with job_bar() as show:

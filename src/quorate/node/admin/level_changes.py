@@ -3,6 +3,9 @@
 Every member must support the new level. Each is asked directly, because gossip may show a release that the member no
 longer runs. The level is then decided by Paxos, like any change of the ring. That fails if the membership has changed
 since the members were asked. The same ring version brings the level's defaults (`metadata.default_settings`).
+
+From level 16 on, an index refuses queries until its arrays are indexed (`node.queries.indexes.builds`). So that level
+is not set while a member builds an index.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_17
 from quorate.base.members import Member
 from quorate.interface.calls.members import Levels
+from quorate.interface.index_queries import BUILD_TASK
+from quorate.interface.reports.node_report import NodeReport
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.default_settings import raised_to, safer_defaults
 from quorate.net.waits import run
@@ -38,7 +43,8 @@ class LevelChanges(Component):
 
     def show(self, reply: Reply[Levels]) -> None:
         """Reply with the cluster's feature level, and the highest level that each member supports."""
-        run(self._supported_levels(self._view.ring.members), lambda supported: reply(self._levels_document(supported)))
+        asked = self._view.ring.members
+        run(self._ask_others(asked), lambda found: reply(self._levels_document(self._supported_levels(asked, found))))
 
     def raise_level(self, reply: Reply[Levels]) -> None:
         """Raise the feature level to the highest that all members support."""
@@ -49,7 +55,8 @@ class LevelChanges(Component):
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         asked = view.ring.members
-        supported = await self._supported_levels(asked)
+        reports = await self._ask_others(asked)
+        supported = self._supported_levels(asked, reports)
         if view.metadata.level == FEATURE_LEVEL_MAX:
             return self._levels_document(supported)
         if missing := host_names(view, [one.number for one in asked if supported[one.name] is None]):
@@ -59,6 +66,9 @@ class LevelChanges(Component):
         if level <= view.metadata.level:
             older = ", ".join(host_names(view, [one.number for one in asked if supported[one.name] == level]))
             return Failure("caller", f"upgrade {older} first: its version supports only feature level {level}")
+        if building := ", ".join(host_names(view, self._index_builders(reports))):
+            text = f"indexes are still being built on {building}. Try again when `quorate tasks` shows no {BUILD_TASK}"
+            return Failure("unavailable", text)
 
         def raised(present: ClusterMetadata) -> ClusterMetadata:
             if present.ring.transition is not None or present.ring.members != asked:
@@ -69,9 +79,16 @@ class LevelChanges(Component):
 
         return await self._decisions.apply(raised) or self._levels_document(supported)
 
-    async def _supported_levels(self, members: list[Member]) -> LevelsByMember:
+    async def _ask_others(self, members: list[Member]) -> dict[int, NodeReport]:
         others = [member.number for member in members if member.number != self._ports.number]
-        reports = await status_reports(self._peers, others, ASK_TIMEOUT_MS)
+        return await status_reports(self._peers, others, ASK_TIMEOUT_MS)
+
+    def _index_builders(self, reports: dict[int, NodeReport]) -> list[int]:
+        jobs = {number: report.jobs for number, report in reports.items()}
+        jobs[self._ports.number] = self._ports.tasks.jobs.report()
+        return [number for number, running in jobs.items() if any(job.name == BUILD_TASK for job in running)]
+
+    def _supported_levels(self, members: list[Member], reports: dict[int, NodeReport]) -> LevelsByMember:
         levels = {number: report.feature_level_max for number, report in reports.items()}
         levels[self._ports.number] = FEATURE_LEVEL_MAX
         return {member.name: levels.get(member.number) for member in members}

@@ -56,14 +56,6 @@ class Arrays(Enum):
     """All up to `OVERSIZED_BYTES_MAX`."""
 
 
-class Terms:
-    """The terms of one key in one index."""
-
-    def __init__(self) -> None:
-        self.found: set[bytes] = set()
-        self.has_array = False
-
-
 def term_of(index: Index, text: bytes) -> bytes | None:
     """The term for a field's value, or None if the value does not have the index's type."""
     if index.type == "text":
@@ -85,12 +77,12 @@ def _sortable_number(number: Decimal) -> bytes:
 
 def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members, arrays: Arrays = Arrays.ALL) -> set[bytes]:
     """The terms of the value that a read has returned, with `OVERSIZED_TERM` if it applies. Raises `PagesMissing`."""
-    return _terms_of_documents(index, _parse_json_objects(siblings), arrays).found | _terms_of_hash(index, members)
+    return _terms_of_documents(index, _parse_json_objects(siblings), arrays) | _terms_of_hash(index, members)
 
 
 def possible_terms(
     indexes: Sequence[Index], key: bytes, stored: Record, pending: Pending | None, pages: PageSet
-) -> list[Terms]:
+) -> list[set[bytes]]:
     """For each index, the terms under which to list this stored record. Raises `PagesMissing`."""
     records = [stored]
     if pending is not None and pending.intent is not None and pending.intent.write:
@@ -102,7 +94,7 @@ def possible_terms(
         if record.elements and elements_of_type(record.elements, HASH):
             members = _visible_members(record, pages)
             for index, terms in zip(indexes, found, strict=True):
-                terms.found.update(_terms_of_hash(index, members), _terms_of_all_versions(index, record, pages))
+                terms.update(_terms_of_hash(index, members), _terms_of_all_versions(index, record, pages))
     return found
 
 
@@ -117,13 +109,13 @@ def _parse_json_objects(siblings: Iterable[Sibling]) -> list[dict[str, msgspec.R
     return found
 
 
-def _terms_of_documents(index: Index, documents: list[dict[str, msgspec.Raw]], arrays: Arrays) -> Terms:
-    terms = Terms()
+def _terms_of_documents(index: Index, documents: list[dict[str, msgspec.Raw]], arrays: Arrays) -> set[bytes]:
+    terms: set[bytes] = set()
     for document in documents:
         try:
             if index.attributes:
                 if (term := _term_of_item(index, document)) is not None:
-                    terms.found.add(term)
+                    terms.add(term)
             elif not (text := _raw_field(index, document)).startswith(b"["):
                 _add_scalar(terms, index, text)
             elif arrays is not Arrays.NONE:
@@ -133,18 +125,17 @@ def _terms_of_documents(index: Index, documents: list[dict[str, msgspec.Raw]], a
     return terms
 
 
-def _add_elements(terms: Terms, index: Index, array: bytes, arrays: Arrays) -> None:
-    terms.has_array = True
+def _add_elements(terms: set[bytes], index: Index, array: bytes, arrays: Arrays) -> None:
     elements = _decode_array(array) if len(array) <= OVERSIZED_BYTES_MAX else None
     if elements is None or len(elements) > ELEMENTS_MAX:
-        terms.found.add(OVERSIZED_TERM)
+        terms.add(OVERSIZED_TERM)
         if elements is None or arrays is Arrays.SHORT:
             return
     for text in dict.fromkeys(map(bytes, elements)):
         _add_scalar(terms, index, text)
 
 
-def _add_scalar(terms: Terms, index: Index, text: bytes) -> None:
+def _add_scalar(terms: set[bytes], index: Index, text: bytes) -> None:
     """Add the term of this JSON text, if it is a valid scalar of the index's type."""
     if text[0] in b"[{n":
         return
@@ -153,7 +144,7 @@ def _add_scalar(terms: Terms, index: Index, text: bytes) -> None:
     except _FIELD_ERRORS:
         return
     if term is not None:
-        terms.found.add(term)
+        terms.add(term)
 
 
 def raw_fields(index: Index, siblings: Sequence[Sibling]) -> list[bytes]:

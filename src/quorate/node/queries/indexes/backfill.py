@@ -17,7 +17,7 @@ from quorate.base.keyspace import bucket_prefixes, prefix_end, storage_key
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.quorum.synced_reads import sync_of_record
-from quorate.interface.index_queries import build_subject
+from quorate.interface.index_queries import BUILD_TASK, build_subject
 from quorate.net.waits import admission, pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -41,7 +41,7 @@ class Backfill(Component):
         self._index_entries = entries
         self._needs_another_round = False
         self._walks: dict[IndexBuild, Walk] = {}
-        self._task = node.ports.tasks.add("index-build", self._run_task_round, progress=self._describe_progress)
+        self._task = node.ports.tasks.add(BUILD_TASK, self._run_task_round, progress=self._describe_progress)
         entries.on_work.append(self.wake)
 
     def load(self) -> None:

@@ -3,9 +3,9 @@
 Its rows are in the engine's META space, which backups and hash trees leave out. Their keys begin with the build's
 number. To rebuild an index, a node takes a new number, and removes the old number's rows in the background.
 
-Quorate 0.16 gave the elements of arrays no terms. So a build of that release is scanned again, in place, and answers
-queries as before until then (`scalars_position`). Below level 16, a node may return to 0.16, which would not maintain
-those terms. So the progress of that scan is stored only from level 16 on.
+Quorate 0.16 gave the elements of arrays no terms. So a build of that release is scanned again, in place. Below level
+16, queries ignore arrays and need not wait for that (`scalars_position`). A node may then also return to 0.16, which
+would not maintain those terms. So the progress of that scan is stored only from level 16 on.
 """
 
 from __future__ import annotations
@@ -43,22 +43,14 @@ class IndexBuild:
         """Like `position`, if the elements of arrays are left aside. It is never smaller."""
         self.has_element_terms = not (index.attributes or index.is_feed)
         """True for the kind of index that lists a key under each element of an array."""
-        self.has_arrays = False
-        """True once this node has seen an array in the indexed field."""
-
-    @property
-    def covers_arrays(self) -> bool:
-        return self.position == self.scalars_position
 
     def partitions_done(self, partitions: int) -> int:
         return min(partitions, int.from_bytes(self.position[:2], "big"))
 
-    def partitions_with_scalars(self, partitions: int) -> int:
-        return min(partitions, int.from_bytes(self.scalars_position[:2], "big"))
-
     def partitions_ready(self, partitions: int, level: int) -> int:
-        """Below level 16, queries ignore arrays, so an index is ready without the scan for them."""
-        return self.partitions_done(partitions) if level >= LEVEL_0_17 else self.partitions_with_scalars(partitions)
+        """The number of partitions for which this build has every entry that a query at this level needs."""
+        position = self.position if level >= LEVEL_0_17 else self.scalars_position
+        return min(partitions, int.from_bytes(position[:2], "big"))
 
     def advance_to(self, position: bytes) -> None:
         self.position = position
@@ -73,14 +65,12 @@ class IndexBuild:
         state = add_checksum(self.prefix[len(ROW_KEY_PREFIX) :] + self.scalars_position)
         rows: list[WriteOperation] = [(Space.META, state_key(self.index.id), state)]
         if self.has_element_terms and level >= LEVEL_0_17:
-            rows.append((Space.META, self.prefix + b"a", add_checksum(bytes([self.has_arrays]) + self.position)))
+            rows.append((Space.META, self.prefix + b"a", add_checksum(self.position)))
         return rows
 
     def load_array_progress(self, engine: Engine) -> None:
         if self.has_element_terms:
-            stored = load_if_intact(engine, self.prefix + b"a") or b"\0"
-            self.has_arrays = bool(stored[0])
-            self.position = min(self.scalars_position, stored[1:])
+            self.position = min(self.scalars_position, load_if_intact(engine, self.prefix + b"a") or b"")
 
     def entries_prefix(self, stored_bucket: bytes) -> bytes:
         return b"%be%c%b" % (self.prefix, len(stored_bucket), stored_bucket)

@@ -4,7 +4,7 @@ So repair, hints, transfers, restores and the removal of tombstones update the i
 *build* is this node's copy of one index, and a *term* is an encoded value under which a key is indexed. A build has
 these rows:
 
-    "a"                              → whether an array was seen, and how far arrays are indexed (`builds`)
+    "a"                              → how far arrays are indexed (`builds`)
     "e"  stored bucket  term  key    → partition, length of the term
     "t"  storage key                 → the key's terms
     "x"                              → the latest time at which entries of expired keys were deleted
@@ -67,7 +67,7 @@ from quorate.storage.scans import ScanSlice
 from quorate.storage.unsynced_keys import PendingSync
 from quorate.values.elements.elements import HASH
 from quorate.values.indexes.declarations import Index
-from quorate.values.indexes.terms import Terms, possible_terms
+from quorate.values.indexes.terms import possible_terms
 from quorate.values.plain.results import got
 from quorate.values.registers.registers import pending_in
 
@@ -256,15 +256,13 @@ class IndexEntries:
     ) -> list[WriteOperation]:
         """Return the writes that update the entries of `key` in the indexes `builds`."""
         if record is None:
-            possible = [Terms() for _ in builds]
+            possible = [set[bytes]() for _ in builds]
         else:
             indexes = [build.index for build in builds]
             possible = possible_terms(indexes, key, record, pending_in(body), self._storage.pages.of(key))
         batch: list[WriteOperation] = []
         for number, build in enumerate(builds):
-            if possible[number].has_array:
-                build.has_arrays = True
-            terms = [term for term in possible[number].found if len(term) <= TERM_BYTES_MAX]
+            terms = [term for term in possible[number] if len(term) <= TERM_BYTES_MAX]
             terms.sort()
             row = build.row_of(key)
             old = None if is_new else self._engine.get(_META, row)

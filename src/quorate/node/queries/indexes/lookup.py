@@ -94,14 +94,8 @@ class IndexLookup(Component):
         return request.slot is not None and self._local_view(request) is None
 
     def _coverage_failure(self, request: EntriesRequest, answers: Answers) -> Failure | None:
-        layout, needs_all = self._layout(request), self._needs_all(request)
-        failure = coverage_failure(self._peers, layout, answers, STILL_BUILDING_TEXT, needs_all)
-        if failure is None and any(answer.has_arrays for answer in answers.values()):
-            # In an index that 0.16 has built, a replica lists all elements of arrays only after a scan.
-            with_arrays = {member: answer for member, answer in answers.items() if answer.covers_arrays}
-            if len(with_arrays) < len(answers) and coverage_failure(self._peers, layout, with_arrays, "", needs_all):
-                return Failure("unavailable", STILL_BUILDING_TEXT)
-        return failure
+        layout = self._layout(request)
+        return coverage_failure(self._peers, layout, answers, STILL_BUILDING_TEXT, self._needs_all(request))
 
     def _local_view(self, request: EntriesRequest) -> BucketView | None:
         return self._node.local_copies.view_of(self._view.bucket(request.bucket)) if request.local else None

@@ -29,13 +29,8 @@ class IndexReply(PeerReply, frozen=True, tag=131, omit_defaults=True):
     upto: Place = b""
     """The last position in the index that the sender has examined. Empty if there are no more entries."""
     building: bool = False
-    covers_arrays: bool = False
-    """True if the sender has also indexed the elements of arrays in `partitions`. This field and the following ones
-    are set since level 16."""
-    has_arrays: bool = False
-    """True if the sender has seen an array in the indexed field."""
     oversized: tuple[_Entries, Place] | None = None
-    """`entries` and `upto` for `EntriesPage.oversized`."""
+    """`entries` and `upto` for `EntriesPage.oversized`. This field and the following ones are set since level 16."""
     further: Annotated[list[tuple[Small, _Entries, Place]], Meta(max_length=ROUND_RANGES_MAX)] = []
     """(position in `IndexAsk.further`, entries, upto) for each further range that is not empty."""
     further_answered: Small = 0

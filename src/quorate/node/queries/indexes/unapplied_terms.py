@@ -109,6 +109,6 @@ def _terms_of_record(index: Index, key: bytes, body: bytes) -> set[bytes] | None
         pending = pending_in(body)
         if may_be_paged(body) or (pending is not None and pending.intent is not None and pending.intent.write):
             return None
-        return possible_terms([index], key, decode_record(body), None, PageSet())[0].found
+        return possible_terms([index], key, decode_record(body), None, PageSet())[0]
     except msgspec.DecodeError:
         return None
