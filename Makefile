@@ -1,4 +1,4 @@
-# Needs Python 3.11 to 3.14 and make; everything else is installed into .venv, at the versions and with the hashes that
+# Needs Python 3.14 and make; everything else is installed into .venv, at the versions and with the hashes that
 # the lock files in requirements/ name.
 #   make run       start a cluster of three nodes on this machine (Ctrl-C stops it)
 #   make quick     check a change: format, lint, types, unit tests
@@ -30,7 +30,7 @@
 #   make clean     remove what was built; data stays
 
 PYTHON_VERSIONS := $(shell sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml)
-NEEDS_PYTHON := Quorate needs Python $(firstword $(PYTHON_VERSIONS)) to $(lastword $(PYTHON_VERSIONS))
+NEEDS_PYTHON := Quorate needs Python $(lastword $(PYTHON_VERSIONS))
 is_supported = "$(1)" -c 'import sys; sys.exit("%d.%d" % sys.version_info[:2] not in sys.argv)' $(PYTHON_VERSIONS) 2>/dev/null
 # python3 if it is supported, otherwise a supported version on the PATH.
 PYTHON ?= $(or $(shell for name in python3 $(PYTHON_VERSIONS:%=python%); do \
@@ -243,7 +243,7 @@ fuzz: $(TOOLS)
 # One file for nodes (`runtime`), one with the compiler, one with the tools of developers, one with the installer, one for
 # the site, and one with the tools below. Each is for all platforms and versions of Python that we support.
 RELEASE_TOOLS := build/release-tools
-RESOLVE = $(RELEASE_TOOLS)/bin/uv pip compile --quiet --universal --python-version 3.11 \
+RESOLVE = $(RELEASE_TOOLS)/bin/uv pip compile --quiet --universal --python-version 3.14 \
   --generate-hashes --custom-compile-command 'make lock' $(ARGS)
 
 lock: $(RELEASE_TOOLS)/.installed

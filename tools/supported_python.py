@@ -14,6 +14,6 @@ def check() -> None:
     running = f"{sys.version_info[0]}.{sys.version_info[1]}"
     if running not in versions:
         raise SystemExit(
-            f"Quorate needs Python {versions[0]} to {versions[-1]}, and this is Python {running}. "
+            f"Quorate needs Python {versions[-1]}, and this is Python {running}. "
             f"Use a supported version: python{versions[-1]} -m pip install ."
         )

@@ -17,7 +17,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # The tests install earlier releases from the history.
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - uses: mamba-org/setup-micromamba@v2
       # Without root, the tests of partitions, full disks and containers would be skipped.
       - run: sudo --preserve-env --set-home env "PATH=$PATH" .ci/run
@@ -29,6 +29,6 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       # Without CI, a test is skipped if it needs a program that only .ci/run installs.
       - run: env -u CI make static test

@@ -22,7 +22,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # The tests install earlier releases from the history.
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/install-programs build/bin all
       # Without root, the tests of partitions, full disks and containers would be skipped.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from pathlib import Path
 
 import pytest
@@ -77,7 +76,7 @@ def test_commands_ask_for_a_missing_password(make_cluster: MakeCluster) -> None:
 
 
 def test_an_idle_node_uses_little_memory(cluster: Cluster) -> None:
-    """An idle node stays under 105 MB of resident memory, or 115 MB with the larger interpreters from Python 3.12."""
-    bytes_max = 105_000_000 if sys.version_info < (3, 12) else 115_000_000
+    """An idle node stays under 115 MB of resident memory."""
+    bytes_max = 115_000_000
     assert cluster.cli("status").returncode == 0
     assert max(cluster.node(number).memory_bytes() for number in (1, 2, 3)) < bytes_max

@@ -15,7 +15,7 @@ from packaging.specifiers import SpecifierSet
 ROOT = Path(__file__).parents[2]
 REQUIRED_PYTHON = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
 SUPPORTED_MINORS = [minor for minor in range(100) if f"3.{minor}" in REQUIRED_PYTHON]
-SUPPORTED_RANGE_TEXT = f"Python 3.{SUPPORTED_MINORS[0]} to 3.{SUPPORTED_MINORS[-1]}"
+SUPPORTED_TEXT = f"needs Python 3.{SUPPORTED_MINORS[-1]}"
 UNSUPPORTED_MINORS = [SUPPORTED_MINORS[0] - 1, SUPPORTED_MINORS[-1] + 1]
 FAKE_PYTHON_SCRIPT = """#!/bin/sh
 case $1 in
@@ -46,6 +46,7 @@ def make(folder: Path, pythons: dict[str, int], *arguments: str) -> subprocess.C
 
 def test_the_package_classifiers_list_the_supported_python_versions() -> None:
     assert re.findall(r'Python :: 3\.(\d+)"', (ROOT / "pyproject.toml").read_text()) == list(map(str, SUPPORTED_MINORS))
+    assert (ROOT / ".python-version").read_text().strip() in REQUIRED_PYTHON
 
 
 @pytest.mark.parametrize("target", ["run", "test"])
@@ -54,7 +55,7 @@ def test_make_lists_the_supported_versions_if_it_finds_no_supported_python(
     tmp_path: Path, target: str, pythons: dict[str, int]
 ) -> None:
     done = make(tmp_path, pythons, target)
-    assert done.returncode and SUPPORTED_RANGE_TEXT in done.stderr
+    assert done.returncode and SUPPORTED_TEXT in done.stderr
     assert not (tmp_path / "calls").exists()
 
 
@@ -69,7 +70,7 @@ def test_make_uses_a_supported_python_on_the_path(tmp_path: Path, default: int, 
 
 def test_make_does_not_replace_a_python_that_the_user_names(tmp_path: Path) -> None:
     done = make(tmp_path, {"python3": SUPPORTED_MINORS[0], "newest": UNSUPPORTED_MINORS[1]}, "run", "PYTHON=newest")
-    assert done.returncode and SUPPORTED_RANGE_TEXT in done.stderr
+    assert done.returncode and SUPPORTED_TEXT in done.stderr
     assert not (tmp_path / "calls").exists()
 
 
@@ -79,4 +80,4 @@ def test_the_build_backend_names_the_supported_pythons_before_it_imports_any_pac
     done = subprocess.run(
         [sys.executable, "-S", "-c", program], cwd=ROOT / "tools", capture_output=True, text=True, check=False
     )
-    assert done.returncode and SUPPORTED_RANGE_TEXT in done.stderr and "Traceback" not in done.stderr
+    assert done.returncode and SUPPORTED_TEXT in done.stderr and "Traceback" not in done.stderr
