@@ -18,11 +18,11 @@ supported_python.check()
 import os
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import Any
 
 import compile as compiler
+import tomllib
 from setuptools import build_meta
 from setuptools.build_meta import (
     build_editable,

@@ -24,7 +24,7 @@ def measure_node(nodes: Nodes, number: int) -> dict[str, float] | None:
             "metadata_kb": (path / "cluster.json").stat().st_size / 1e3,  # It holds the newest ring.
             "cpu_s": sum(map(cpu_s, pids)),
         }
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return None
 
 

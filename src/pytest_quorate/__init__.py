@@ -44,7 +44,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Show the end of the nodes' log with a failed test."""
     report = (yield).get_result()
     cluster = item.stash.get(_CLUSTER, None) or item.config.stash.get(_CLUSTER, None)
@@ -143,7 +143,7 @@ def _refuse_other_clusters() -> Iterator[None]:
 
 def _cluster_kind(test: pytest.Item, defaults: dict[str, Any]) -> tuple[int, bool]:
     """Return `nodes` and `as_redis`. A test's marker overrides those of its class and module, and the defaults."""
-    options = {"nodes": 1, "as_redis": False} | defaults
+    options: dict[str, Any] = {"nodes": 1, "as_redis": False} | defaults
     markers = list(test.iter_markers("quorate"))
     for marker in reversed(markers):
         options |= marker.kwargs

@@ -301,7 +301,7 @@ def processor_ticks(pid: int | None) -> int | None:
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
         return int(fields[11]) + int(fields[12])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
 
 
@@ -383,7 +383,7 @@ def allow_open_files(wanted: int) -> int:
     while limit > soft:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             # Retry with a lower limit: macOS reports no hard limit, but enforces kern.maxfilesperproc.
             limit = limit * 3 // 4
         else:
@@ -493,7 +493,7 @@ def tcp_counts(descriptor: int) -> TcpCounts | None:
     try:
         info = borrowed.getsockopt(socket.IPPROTO_TCP, option, _TCP_COUNTS.size)
         timeouts, resending, resent, round_trip_us, sent, resent_bytes, duplicates = _TCP_COUNTS.unpack(info)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None
     finally:
         borrowed.detach()

@@ -52,7 +52,7 @@ def fill(host: ServiceHost, offset: int, stack: ExitStack) -> None:
                 client = stack.enter_context(host.tls.wrap_socket(client, server_hostname="127.0.0.1"))
             client.sendall(LOGINS[offset].encode())
             is_admitted = client.recv(12).startswith((b"+OK", b"HTTP/1.1 200"))
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             is_admitted = False
         refused = 0 if is_admitted else refused + 1
 

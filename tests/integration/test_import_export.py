@@ -98,7 +98,7 @@ def wait_for_progress(path: Path, process: subprocess.Popen[bytes], beyond: int 
         time.sleep(0.002)
         try:
             line = int(json.loads(journal.read_bytes())["line"])
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             continue
         if line > beyond:
             return line

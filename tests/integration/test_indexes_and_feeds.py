@@ -38,7 +38,7 @@ def send_http_request(cluster: Cluster, path: str, method: str = "GET", body: ob
     return retry_until_answered(lambda: build_opener(ProxyHandler({})).open(request, timeout=60))
 
 
-def stream_feed_events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
+def stream_feed_events(cluster: Cluster) -> Generator[dict[str, Any]]:
     """Yield each change from now on, and an empty dict for each cursor in the event stream."""
     with send_http_request(cluster, "changes?cursor=now", Accept="text/event-stream") as stream:
         for line in stream:

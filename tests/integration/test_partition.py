@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -43,7 +43,6 @@ pytestmark = pytest.mark.integration
 PASSWORD = "open"
 KEYS = 30
 CLONE_NEWNET = 0x40000000
-T = TypeVar("T")
 
 
 def ip(*arguments: str) -> None:
@@ -85,7 +84,7 @@ class Side:
     def cut_off(self, other: Side) -> None:
         ip("-n", self.name, "route", "replace", "blackhole", f"{other.address}/32")
 
-    def do(self, what: Callable[[], T]) -> T:
+    def do[T](self, what: Callable[[], T]) -> T:
         """Do `what` on this side of the network."""
         return self._thread.submit(what).result(timeout=120)
 

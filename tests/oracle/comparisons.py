@@ -78,7 +78,7 @@ def elementwise(comparison: Comparison) -> Comparison:
 
     def compare(redis: Any, quorate: Any) -> bool:
         if isinstance(redis, list) and isinstance(quorate, list):
-            return len(redis) == len(quorate) and all(map(comparison, redis, quorate))
+            return len(redis) == len(quorate) and all(map(comparison, redis, quorate, strict=False))
         return is_equal_reply(redis, quorate)
 
     return compare

@@ -252,7 +252,7 @@ def check_episode(episode: Episode, connect: Connect) -> None:
 
 def _is_same_reply(redis: Any, quorate: Any) -> bool:
     if isinstance(redis, list) and isinstance(quorate, list):
-        return len(redis) == len(quorate) and all(map(_is_same_reply, redis, quorate))
+        return len(redis) == len(quorate) and all(map(_is_same_reply, redis, quorate, strict=False))
     if isinstance(redis, int) and redis > LIFETIME_MIN:
         return similar_ttl_ms(redis, quorate)
     return is_equal_reply(redis, quorate)

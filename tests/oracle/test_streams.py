@@ -23,7 +23,7 @@ BATCH_COUNT = 100
 def is_same_batch(redis: Any, quorate: Any) -> bool:
     if not isinstance(redis, list) or not isinstance(quorate, list):
         return bool(redis == quorate)
-    return len(redis) == len(quorate) and all(map(equal_except_volatile_fields, redis, quorate))
+    return len(redis) == len(quorate) and all(map(equal_except_volatile_fields, redis, quorate, strict=False))
 
 
 @pytest.mark.parametrize("connect", ["none", "as_redis"], indirect=True)

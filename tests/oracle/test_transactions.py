@@ -43,7 +43,7 @@ def is_same_batch(redis: Any, quorate: Any) -> bool:
     """Compare the two servers' replies to EXEC, element by element."""
     if not isinstance(redis, list) or not isinstance(quorate, list):
         return is_equal_reply(redis, quorate)
-    return len(redis) == len(quorate) and all(map(_is_same_reply, redis, quorate))
+    return len(redis) == len(quorate) and all(map(_is_same_reply, redis, quorate, strict=False))
 
 
 def _is_same_reply(redis: Any, quorate: Any) -> bool:

@@ -20,7 +20,7 @@ def format_table(journals: Mapping[str, Journal], left_out: Mapping[str, str]) -
     rows = [_HEADER, ("---",) * len(_HEADER), *rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     widths[-1] = 0
-    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
+    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths, strict=False))} |" for row in rows)
 
 
 def _rows_of(target: str, journal: Journal) -> list[tuple[str, ...]]:

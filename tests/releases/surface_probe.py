@@ -417,7 +417,7 @@ def python_call_facts(node: str, bucket: str, asynchronous: bool) -> Facts:
             yield code, repr(eval(code, names))
         except quorate.QuorateError as error:
             yield code, f"raises {type(error).__name__}"
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             continue  # This release lacks the method or the argument.
 
 

@@ -107,6 +107,6 @@ class Operators:
             try:
                 connection.request("GET", "/readyz" if number % 2 else "/healthz")
                 has_passed = connection.getresponse().status == HTTPStatus.OK
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 has_passed = False
         return time.monotonic() - began_s if has_passed else float("inf")

@@ -9,15 +9,13 @@ A pass runs in the session of the oldest reader. If that reader's client leaves,
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.ports import Cancellable, Scheduler
 from quorate.data.failures import Abandoned, Failed
 from quorate.data.session import Session
-
-T = TypeVar("T")
 
 _CHECK_MS: Final = 125
 """How often a waiting reader checks that its client is still there."""
@@ -53,7 +51,7 @@ class SharedReads:
         self._scheduler = scheduler
         self._queues: dict[Hashable, dict[_Reader, None]] = {}
 
-    async def run(self, session: Session, name: Hashable, read: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, session: Session, name: Hashable, read: Callable[[], Awaitable[T]]) -> T:
         """Return the result of `read`, or of another read with the same `name` and rights. Do not modify it."""
         rights = _rights_of(session)
         key = (name, session.account.name, rights)

@@ -7,7 +7,7 @@ A request has three outcomes: done (no error), *not done* (`CallerError`, `Condi
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 
 class QuorateError(Exception):
@@ -17,10 +17,7 @@ class QuorateError(Exception):
     """A fixed word for the cause, such as `sibling-limit`, if the error has one. Branch on this, not on the text."""
 
 
-Error = TypeVar("Error", bound=QuorateError)
-
-
-def with_code(error: Error, code: str) -> Error:
+def with_code[Error: QuorateError](error: Error, code: str) -> Error:
     error.code = code
     return error
 

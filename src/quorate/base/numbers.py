@@ -34,7 +34,7 @@ def number_of(text: bytes) -> Number | None:
         return None
     try:
         value = Decimal(float.fromhex(text.decode()) if text.lower().find(b"x") >= 0 else text.decode())
-    except (ValueError, OverflowError, InvalidOperation):
+    except ValueError, OverflowError, InvalidOperation:
         return None
     return value if value.is_finite() and value.copy_abs() <= _DECIMAL_MAX else None
 

@@ -10,15 +10,13 @@ block at an arbitrary time, when it frees the coroutine.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-
-Divided = Generator[None, None, T]
+type Divided[T] = Generator[None, None, T]
 """A long computation, written as a generator. At each `yield`, its caller may let other requests run."""
 
 
-class Wait(Generic[T]):
+class Wait[T]:
     """An awaitable. `start(resume)` begins the work, which calls `resume(value)` exactly once, possibly immediately."""
 
     __slots__ = ("start",)
@@ -71,13 +69,13 @@ class _RunningCoroutine:
             self._is_running = False
 
 
-def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], object] = lambda result: None) -> None:
+def run[T](coroutine: Coroutine[Any, Any, T], done: Callable[[T], object] = lambda result: None) -> None:
     """Start `coroutine`, and call `done(result)` when it ends. The coroutine must handle all expected failures itself:
     an exception would surface in whichever callback last resumed it."""
     _RunningCoroutine(coroutine, done).run_until_wait()
 
 
-def finished(work: Generator[object, None, T]) -> T:
+def finished[T](work: Generator[object, None, T]) -> T:
     """Run `work` to its end without letting other requests run, and return its result."""
     try:
         while True:
@@ -91,7 +89,7 @@ class WouldWait(Exception):
     """A coroutine that had to end at once has suspended, and was closed."""
 
 
-def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_synchronously[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never actually suspends, and return its result. Raises `WouldWait`."""
     values: list[Any] = [None]
     try:

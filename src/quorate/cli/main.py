@@ -174,7 +174,7 @@ def run(arguments: list[str]) -> int:
             text = re.sub(r"(?s)(unexpected extra arguments?) \(.*", r"\1 (***)\n", text)
         click.echo(printable(text), nl=False, err=True)
         return error.exit_code
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         click.echo("interrupted", err=True)
         return INTERRUPTED
     except QuorateError as error:
@@ -199,7 +199,7 @@ def _broken_pipe_exit_code() -> int:
     """Return the exit code for a closed output pipe, and print no message: `quorate keys b | head` is not an error."""
     try:
         turn_stdout_to_nowhere()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ERROR
     return BROKEN_PIPE
 

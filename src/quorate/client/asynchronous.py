@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import partial
 from time import monotonic
 from types import GenericAlias, UnionType
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, cast, overload
 from uuid import uuid4
 
 from quorate.base.errors import (
@@ -32,7 +32,6 @@ from quorate.client.indexed_writes import codec_for_write
 from quorate.client.options import SEEDS_DEFAULT, TIMEOUT_DEFAULT_MS, connection_options, given_timeout, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
 from quorate.client.running_transaction import RUNNING_TRANSACTION
-from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
 from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_value, not_met, refuse_collection
 from quorate.client.wire import commands
@@ -46,8 +45,6 @@ if TYPE_CHECKING:
 
     from quorate.client.calls.asynchronous import AsyncCalls
 
-T = TypeVar("T")
-KeyT = TypeVar("KeyT", bound=Key)
 
 _CHANGE_POLL_S = 0.1
 _CHANGE_POLLS_MAX = 6_000
@@ -87,7 +84,7 @@ class Client:
         await self._calls.close()
 
     @overload
-    def bucket(
+    def bucket[T](
         self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
     ) -> Bucket[T, T | None]: ...
 
@@ -119,7 +116,7 @@ class Client:
         """
         return Bucket(self._calls, commands.bucket_of(name), codec_of(codec, type, merge))
 
-    async def transaction(self, function: Function[T], timeout_ms: float | None = None) -> T:
+    async def transaction[T](self, function: Function[T], timeout_ms: float | None = None) -> T:
         """Run `function(tx)` as one transaction on any keys of `conflicts=none` buckets, and return its result.
 
         The function reads and writes through `tx.bucket(name)`. Its writes take effect together when it returns, and
@@ -164,7 +161,7 @@ class Client:
         return sizes
 
 
-class Bucket(Generic[Written, Read]):
+class Bucket[Written = Any, Read = Any]:
     """A named set of keys that share their properties. Get one with `Client.bucket`.
 
     Every call raises `CallerError` for wrong arguments, and `Unavailable` or `Overloaded` if it was certainly not done.
@@ -290,7 +287,7 @@ class Bucket(Generic[Written, Read]):
         self._calls.read_collections.note(self._name, key, got)
         return got
 
-    async def get_many(
+    async def get_many[KeyT: Key](
         self,
         keys: Iterable[KeyT],
         r: int | None = None,
@@ -313,7 +310,7 @@ class Bucket(Generic[Written, Read]):
         self._calls.read_collections.note_all(self._name, found.items())
         return found
 
-    async def put_many(
+    async def put_many[KeyT: Key](
         self,
         values: Mapping[KeyT, Written],
         *,
@@ -346,7 +343,7 @@ class Bucket(Generic[Written, Read]):
                 await self._refuse_flattening(key, timeout_ms)
         return await self._write_many(writes, timeout_ms)
 
-    async def delete_many(
+    async def delete_many[KeyT: Key](
         self,
         keys: Iterable[KeyT],
         *,
@@ -363,7 +360,7 @@ class Bucket(Generic[Written, Read]):
         }
         return await self._write_many(writes, timeout_ms)
 
-    async def _write_many(self, writes: dict[KeyT, Command], timeout_ms: float | None) -> dict[KeyT, str]:
+    async def _write_many[KeyT: Key](self, writes: dict[KeyT, Command], timeout_ms: float | None) -> dict[KeyT, str]:
         replies = await write_all(self._calls, list(writes.values()), self._name, timeout_ms)
         outcomes: dict[KeyT, str | QuorateError] = {}
         for (key, command), reply in zip(writes.items(), replies, strict=True):
@@ -774,7 +771,7 @@ class Bucket(Generic[Written, Read]):
         return frozenset(member["report"].get("ring_version") for member in members)
 
 
-TypedBucket: TypeAlias = Bucket[Written, Written | None]
+type TypedBucket[Written = Any] = Bucket[Written, Written | None]
 """A type annotation for typed buckets: `db.bucket(name, type=Cart)` returns a `TypedBucket[Cart]`."""
 
 
@@ -790,7 +787,7 @@ def _has_properties(found: dict[str, Any], changes: dict[str, Any]) -> bool:
     return all(getattr(wanted, name) == present.get(name) for name in changes)
 
 
-def _check_key_list(keys: Iterable[KeyT], verb: str) -> Iterable[KeyT]:
+def _check_key_list[KeyT: Key](keys: Iterable[KeyT], verb: str) -> Iterable[KeyT]:
     if isinstance(keys, str | bytes):
         raise CallerError(f"{verb}_many takes a list of keys; for one key, use {verb}")
     return keys

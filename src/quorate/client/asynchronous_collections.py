@@ -14,7 +14,7 @@ from collections.abc import Callable, ItemsView, Iterable, Mapping
 from functools import partial
 from math import inf, isfinite, isnan
 from types import NoneType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.base.errors import CallerError, OutcomeUnknown, PeerError, QuorateError, WrongType
 from quorate.base.keyspace import slot_of_name
@@ -25,7 +25,6 @@ from quorate.client.values import Codec, Merging, encode_value
 from quorate.client.wire.commands import Key, Seconds, key_text, name_of, seconds_of
 from quorate.client.wire.protocol import LARGE_BYTES, Command, LargeWrite, Safety, encode
 
-T = TypeVar("T")
 Number = int | float
 
 _EXACT_FLOAT_MAX: Final = 2**53
@@ -80,7 +79,9 @@ class _TypedKey:
         head = encode(verb.encode(), self._name, *arguments)
         return Command(verb, head, expects, safety, slot_of_name(self._name), also=also)
 
-    async def _run_command(self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None) -> T:
+    async def _run_command[T](
+        self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None
+    ) -> T:
         """Run `command`, and return `convert(reply)`. Raises `PeerError` if the conversion fails."""
         if command.safety is Safety.READ and (transaction := RUNNING_TRANSACTION.get()) is not None:
             await transaction._watch_key(self._calls, self._bucket, self._key)
@@ -96,7 +97,7 @@ class _TypedKey:
             return convert(reply)
         except WrongType as error:
             raise WrongType(f"key {self._key!r}: {error}") from None
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             raise PeerError(f"the node's reply to {command.verb} is malformed") from None
 
     def _build_write(self, verb: str, encode_arguments: Callable[[], list[bytes]]) -> Command:
@@ -106,7 +107,9 @@ class _TypedKey:
         rest = self._build_command(verb, b"", safety=Safety.REPEATABLE)
         return LargeWrite(rest, self._name, encode_arguments, size_bytes, arguments)
 
-    async def _run_counted_write(self, verb: str, items: Iterable[T], encode_item: Callable[[T], list[bytes]]) -> int:
+    async def _run_counted_write[T](
+        self, verb: str, items: Iterable[T], encode_item: Callable[[T], list[bytes]]
+    ) -> int:
         """Run the write `verb`, and return the count in its reply. Without `items`, send nothing and return 0."""
         if not (listed := list(items)):
             return 0
@@ -420,7 +423,7 @@ def _try_parse_json(text: str) -> Any:
         return _JSON_CONSTANTS.get(text, _NOT_JSON)
     try:
         found = _decode_json(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return _NOT_JSON
     if isinstance(found, (str, list, dict)) or repr(found) == text:
         return found

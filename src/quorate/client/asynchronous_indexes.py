@@ -12,7 +12,7 @@ from decimal import Decimal
 from enum import Enum
 from time import monotonic
 from types import EllipsisType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -38,8 +38,7 @@ from quorate.client.wire.commands import (
 from quorate.client.wire.protocol import Command
 from quorate.interface.feeds import POLL_MS, DuplicateFilter
 
-T = TypeVar("T")
-Page = tuple[list[T], str]
+type Page[T] = tuple[list[T], str]
 """One page of a listing: its entries, and the cursor of the next page."""
 Value = str | bytes | int | float | Decimal | datetime | date | time | UUID | Enum
 """The types of value with which a query can compare an indexed field."""
@@ -262,7 +261,7 @@ class Index:
             page = [entry_of(key, got, self._codec) for key, got, *_ in entries]
             self._calls.read_collections.note_all(self._bucket, page)
             return page, after.decode("ascii")
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             raise PeerError("the node's reply to KV.QUERY does not have the form [cursor, [[key, value] …]]") from None
 
     async def _require_time_index(self) -> None:
@@ -290,7 +289,7 @@ class Index:
         raise CallerError(f"the bucket has no index '{self._name}'")
 
 
-async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: int | None) -> AsyncIterator[T]:
+async def paged[T](read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: int | None) -> AsyncIterator[T]:
     """Yield at most `limit` entries from the pages that `read_page(limit=, cursor=)` returns."""
     cursor = ""
     while True:
@@ -411,7 +410,7 @@ class Changes:
             ]
             self._calls.read_collections.note_all(self._bucket, [(one.key, one.got) for one in changes])
             return changes, cursor.decode("ascii"), bool(more)
-        except (TypeError, ValueError, AttributeError, IndexError):
+        except TypeError, ValueError, AttributeError, IndexError:
             raise PeerError(
                 "the node's reply to KV.CHANGES does not have the form [cursor, [change …], more]"
             ) from None

@@ -129,7 +129,7 @@ class Lock:
         try:
             if self._token:
                 await self.release()
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             pass  # Releasing the lock has failed, so it will expire instead.
         except LockNotHeld:
             if error is None:  # Do not hide the block's own error.

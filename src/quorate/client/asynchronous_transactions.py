@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from time import monotonic
 from types import CoroutineType, UnionType
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, overload
 from uuid import uuid4
 
 from quorate.base.errors import CallerError, PeerError, Unavailable
@@ -16,14 +16,12 @@ from quorate.client.calls import Calls, document
 from quorate.client.indexed_writes import codec_for_write
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.running_transaction import RUNNING_TRANSACTION
-from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of, encode_update
 from quorate.client.values import Codec, Got, encode_value, got_of_reply, refuse_collection
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Key, Seconds
 from quorate.client.wire.protocol import Command, Reply, Safety, encode
 
-T = TypeVar("T")
 Replies = dict[bytes, list[Any]]
 """The reply to KV.GET for each key, by the key's name."""
 
@@ -51,7 +49,7 @@ class Transaction:
         self._has_committed = False
 
     @overload
-    def bucket(
+    def bucket[T](
         self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
     ) -> TransactionBucket[T, T | None]: ...
 
@@ -120,7 +118,7 @@ class Transaction:
             self._conflicts_by_bucket[bucket] = properties.get("conflicts")
         return self._is_open and self._conflicts_by_bucket[bucket] == "none"
 
-    async def _run_function(self, function: Function[T]) -> T:
+    async def _run_function[T](self, function: Function[T]) -> T:
         """Run `function`. Raises `CallerError` if a missing `await` would leave out some of its writes."""
         token = RUNNING_TRANSACTION.set(self)
         try:
@@ -171,7 +169,7 @@ class Transaction:
         return await self._calls.execute(command, bucket, self._time_budget.request_ms(monotonic() * 1000))
 
 
-class TransactionBucket(Generic[Written, Read]):
+class TransactionBucket[Written = Any, Read = Any]:
     """Reads and writes inside a transaction. Other clients see the writes when the transaction commits."""
 
     def __init__(self, transaction: Transaction, name: bytes, codec: Codec | None) -> None:
@@ -281,10 +279,10 @@ def _encode_ttl(ttl: Seconds | commands.Expiry | None) -> bytes:
     return b"-1" if ttl is None else commands.seconds_of(ttl)
 
 
-Function = Callable[[Transaction], Coroutine[Any, Any, T]]
+type Function[T] = Callable[[Transaction], Coroutine[Any, Any, T]]
 
 
-async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float | None) -> T:
+async def run_transaction[T](calls: Calls, function: Function[T], timeout_ms: float | None) -> T:
     """Run `function` and commit its writes, repeating both after a conflict. Implements `Client.transaction`."""
     time = TransactionTime(monotonic() * 1000, None if timeout_ms is None else commands.check_timeout(timeout_ms))
     snapshot: Replies | None = None

@@ -73,15 +73,18 @@ def iterating(method: Wrapped[Inner, P, AsyncIterator[T]]) -> Method[Inner, P, I
 
 
 @cache
-def _evaluate_annotation(module: str, annotation: str) -> Any:
+def _evaluate_annotation(module: str, type_parameters: tuple[TypeVar, ...], annotation: str) -> Any:
     """Evaluate an annotation once. `get_type_hints` would do so for each method, which slows the import."""
-    return eval(annotation, vars(sys.modules[module])) or NoneType
+    return eval(annotation, vars(sys.modules[module]), {one.__name__: one for one in type_parameters}) or NoneType
 
 
 def _hide_wrapped(call: Any, module: str) -> None:
     """Make `call` look synchronous to tools that follow `__wrapped__`. `Mock(spec=…)` would return coroutines."""
     signature = inspect.signature(call)
-    hints = {name: _evaluate_annotation(module, text) for name, text in call.__wrapped__.__annotations__.items()}
+    method = call.__wrapped__
+    owner = getattr(sys.modules[module], method.__qualname__.partition(".")[0])
+    evaluate = partial(_evaluate_annotation, module, owner.__type_params__ + method.__type_params__)
+    hints = {name: evaluate(text) for name, text in method.__annotations__.items()}
     if get_origin(hints["return"]) is AsyncIterator:
         hints["return"] = GenericAlias(Iterator, get_args(hints["return"]))
     call.__signature__ = signature.replace(return_annotation=signature.return_annotation.removeprefix("Async"))

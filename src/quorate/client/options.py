@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
 
 from quorate.base.errors import CallerError
@@ -21,7 +21,6 @@ from quorate.client.wire.credentials import credentials
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-T = TypeVar("T")
 _PORT_DEFAULT: Final = 7401
 _USES_TLS_BY_SCHEME: Final = {"quorate": False, "quorates": True}
 _URL_FORM_HINT: Final = "write quorate://user:password@host:port,host:port, or quorates:// for TLS"
@@ -78,7 +77,7 @@ def connection_options(
     return *found, ssl or None
 
 
-def traced(calls: T, tracing: Any, with_keys: bool) -> T:
+def traced[T](calls: T, tracing: Any, with_keys: bool) -> T:
     """Return `calls` with OpenTelemetry spans, if `tracing` asks for them."""
     if not tracing:
         return calls

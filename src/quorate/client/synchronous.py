@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import partial
 from types import GenericAlias, UnionType
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from quorate.base.errors import OutcomeUnknown
 from quorate.client import asynchronous as aio
@@ -23,7 +23,6 @@ from quorate.client.options import SEEDS_DEFAULT, TIMEOUT_DEFAULT_MS, connection
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_locks import Lock
-from quorate.client.type_variables import Read, Written
 from quorate.client.typed import codec_of
 from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
@@ -32,8 +31,6 @@ from quorate.client.wire.protocol import Command
 
 if TYPE_CHECKING:
     from ssl import SSLContext
-
-T = TypeVar("T")
 
 
 class Index(Blocking[indexes.Index]):
@@ -67,7 +64,7 @@ class Changes(Blocking[indexes.Changes]):
         return self._inner.incomplete
 
 
-class TransactionBucket(Blocking[transactions.TransactionBucket], Generic[Written, Read]):
+class TransactionBucket[Written = Any, Read = Any](Blocking[transactions.TransactionBucket]):
     get = blocking(transactions.TransactionBucket[Written, Read].get)
     put = blocking(transactions.TransactionBucket[Written, Read].put)
     add = blocking(transactions.TransactionBucket[Written, Read].add)
@@ -77,7 +74,7 @@ class TransactionBucket(Blocking[transactions.TransactionBucket], Generic[Writte
 
 class Transaction(Blocking[transactions.Transaction]):
     @overload
-    def bucket(
+    def bucket[T](
         self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
     ) -> TransactionBucket[T, T | None]: ...
 
@@ -103,7 +100,7 @@ class Transaction(Blocking[transactions.Transaction]):
         return TransactionBucket(self._inner.bucket(name, codec, type=type, merge=merge))
 
 
-Function = Callable[[Transaction], T]
+type Function[T] = Callable[[Transaction], T]
 
 
 class Client(Blocking[aio.Client]):
@@ -125,7 +122,7 @@ class Client(Blocking[aio.Client]):
         return self
 
     @overload
-    def bucket(
+    def bucket[T](
         self, name: str | bytes, *, type: type[T], merge: Callable[[T, T], T] | None = None
     ) -> Bucket[T, T | None]: ...
 
@@ -149,7 +146,7 @@ class Client(Blocking[aio.Client]):
     ) -> Bucket:
         return Bucket(self._calls, commands.bucket_of(name), codec_of(codec, type, merge))
 
-    def transaction(self, function: Function[T], timeout_ms: float | None = None) -> T:
+    def transaction[T](self, function: Function[T], timeout_ms: float | None = None) -> T:
         """Run `function(tx)` as one transaction. It runs again after a conflict, so it should have no other effects."""
 
         async def run(transaction: transactions.Transaction) -> T:
@@ -158,7 +155,7 @@ class Client(Blocking[aio.Client]):
         return finish(self._inner.transaction(run, timeout_ms))
 
 
-class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
+class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
     """A named set of keys that share their properties. Get one with `Client.bucket`."""
 
     __slots__ = ("_calls", "_codec", "_name")
@@ -284,7 +281,7 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
         return Set(self._inner.set(key, *mistaken, **options))
 
 
-TypedBucket: TypeAlias = Bucket[Written, Written | None]
+type TypedBucket[Written = Any] = Bucket[Written, Written | None]
 """A type annotation for typed buckets: `db.bucket(name, type=Cart)` returns a `TypedBucket[Cart]`."""
 
 

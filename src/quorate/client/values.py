@@ -12,11 +12,10 @@ import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import reduce
-from typing import Any, Final, Generic, NoReturn, Protocol, cast
+from typing import Any, Final, NoReturn, Protocol, cast
 
 from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError, WrongType
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
-from quorate.client.type_variables import Read
 
 BYTES_TYPE: Final = "application/octet-stream"
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
@@ -191,7 +190,7 @@ class Sibling:
         return f"Sibling({self.data[:60]!r}, {self.content_type!r}, {self.last_modified_ms})"
 
 
-class Got(Generic[Read]):
+class Got[Read = Any]:
     """The result of a get. It is falsy if the key is absent. Pass its `context` to the put that replaces the value."""
 
     __slots__ = ("_codec", "_key", "_rows", "_siblings", "_value", "context")
@@ -273,7 +272,7 @@ def got_of_reply(reply: list[Any], codec: Codec | None, key: object = None) -> G
             if row[2].__class__ is not int or row[3].__class__ is not int:
                 raise TypeError
         return Got(reply[0].decode("ascii"), rows, codec, key)
-    except (TypeError, ValueError, AttributeError, LookupError):
+    except TypeError, ValueError, AttributeError, LookupError:
         raise PeerError(
             "the node's reply to KV.GET does not have the form [context, [[value, type, written, expires] …]]"
         ) from None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.base import steps
 from quorate.base.errors import StorageError
@@ -33,8 +33,6 @@ from quorate.values.pages import layout, tree
 from quorate.values.pages.adoption import Adoption, Builder
 from quorate.values.pages.long_edits import LongEdit
 from quorate.values.pages.page_set import Row
-
-T = TypeVar("T")
 
 _MEMBERS_PER_STEP: Final = 1_024
 _DIFFERENCES_PER_STEP: Final = 32
@@ -272,7 +270,7 @@ class CollectionCopy:
         assert self._copied_version is not None, "it was updated"
         return min(_MEMBERS_PER_STEP // 2, self._copied_version.chunk_members())
 
-    async def _read_fetching_pages(self, builder: Builder, reader: Callable[[], T]) -> T:
+    async def _read_fetching_pages[T](self, builder: Builder, reader: Callable[[], T]) -> T:
         """Run `reader`, and fetch the pages that it lacks. Fetched pages are kept only for this read."""
         pages = self._pages
         pages.fetched, pages.fetched_bytes = {}, 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.base import steps
 from quorate.base.errors import CallerError
@@ -14,9 +14,6 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session, stop_if_abandoned
 from quorate.dynamo.requests import GetResult
 
-Item = TypeVar("Item")
-T = TypeVar("T")
-
 _BULK_KEYS_MIN: Final = 8
 """Fewer keys would share few messages, and one that is being written would cost a second round trip."""
 _OPERATIONS_PER_STEP: Final = 256
@@ -24,7 +21,9 @@ _OPERATIONS_PER_STEP: Final = 256
 otherwise block the event loop."""
 
 
-async def for_each(session: Session, items: Sequence[Item], operation: Callable[[Item], Operation[T]]) -> list[T]:
+async def for_each[Item, T](
+    session: Session, items: Sequence[Item], operation: Callable[[Item], Operation[T]]
+) -> list[T]:
     """Run `operation` on each item, and return the results in order.
 
     After a failure, it starts no more operations, waits for those in flight, and raises.

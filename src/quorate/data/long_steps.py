@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.base import steps
 from quorate.base.limits import ISOLATED_STEP_MS
 from quorate.base.ports import Clock, Scheduler
-
-T = TypeVar("T")
 
 _SHORT_STEP_MS: Final = 1
 _ITERATION_BUDGET_MS: Final = 4 * ISOLATED_STEP_MS
@@ -45,7 +43,7 @@ class LongSteps:
         """Wait for an iteration in which no other long step runs."""
         await steps.Wait(self._enqueue)
 
-    async def run(self, work: steps.Divided[T]) -> T:
+    async def run[T](self, work: steps.Divided[T]) -> T:
         """Run `work` to its end. Every few milliseconds, pause until a later iteration of the event loop."""
         ends_ms = self._clock.monotonic_ms() + ISOLATED_STEP_MS
         while True:

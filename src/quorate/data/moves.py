@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -35,8 +35,6 @@ from quorate.values.expiry.fields import assignments
 from quorate.values.pages.adoption import Adoption
 from quorate.values.requests import PutRequest
 
-T = TypeVar("T")
-
 _RETRY_DELAY_MS: Final = 100
 _LOCK_UNANSWERED_ERROR: Final = "a key's coordinator did not answer, and nothing was written; try again"
 _MAYBE_IN_BOTH_KEYS_ERROR: Final = "the value was copied, but may still be in the old key; read both keys"
@@ -47,7 +45,7 @@ _WRITTEN_CONCURRENTLY: Final = Failure(
 )
 
 
-async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
+async def run[T](session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
     """Run a move, in a transaction or under locks. `body` calls `begin`, writes the target, and then calls `remove` or
     `remove_large`."""
     if session.workspace or source == target or session.spans([source, target]):
@@ -61,7 +59,7 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
         end_exemption()
 
 
-async def with_lock(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
+async def with_lock[T](session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
     """Lock `key`, and run `body`, which reads and then writes it. Waits for the lock until about `ends_ms`.
 
     If the lock has expired, the write fails. The lock is granted without a majority or other regions, so it cannot
@@ -90,7 +88,7 @@ def _new_lock_token(session: Session) -> int:
     return int(session.database.random() * 2**53) or 1
 
 
-async def _with_locks(session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
+async def _with_locks[T](session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
     token = _new_lock_token(session)
     asked: list[Key] = []
     try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,8 +31,6 @@ from quorate.values.collections.members import (
 from quorate.values.pages.layout import paged_in, roots_of
 from quorate.values.pages.missing import PagesMissing
 
-T = TypeVar("T")
-
 _REWRITE_REMOVALS_MIN: Final = 256
 
 
@@ -48,7 +46,7 @@ def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
     return PagedMembers(pages, collection)
 
 
-async def read_fetching_pages(store: KeyStore, reader: Callable[[], T]) -> T:
+async def read_fetching_pages[T](store: KeyStore, reader: Callable[[], T]) -> T:
     """Run `reader`, and run it again after fetching any pages that it lacks."""
     while True:
         try:
@@ -71,14 +69,14 @@ def members_in(session: Session, key: Key, found: GetResult) -> Members:
     return members(session.store, key, found.collection)
 
 
-async def read_collection(session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
+async def read_collection[T](session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
     """Apply `reader` to the collection in `found`, fetching pages as needed."""
     if found.collection is None or not found.collection.is_paged:
         return reader(members_in(session, key, found))
     return await read_fetching_pages(session.store, partial(reader, members_in(session, key, found)))
 
 
-async def read_in_parts(
+async def read_in_parts[T](
     session: Session,
     span: range,
     step: int,
@@ -100,7 +98,7 @@ async def read_in_parts(
     return found
 
 
-async def read_if_fits_one_write(
+async def read_if_fits_one_write[T](
     session: Session,
     spans: Sequence[range],
     step: int,

@@ -8,7 +8,6 @@ This lies above the commands. Their reads and writes pass through `session`, whi
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from quorate.base import steps
 from quorate.base.errors import CallerError, WrongType
@@ -16,15 +15,13 @@ from quorate.base.failure import Failure, error_code
 from quorate.data.failures import Failed
 from quorate.data.session import Operation, Session
 
-T = TypeVar("T")
 
-
-def run_command(session: Session, operation: Operation[T], reply: Callable[[T | Failure], None]) -> None:
+def run_command[T](session: Session, operation: Operation[T], reply: Callable[[T | Failure], None]) -> None:
     """Start an operation. `reply` is called once, possibly before this returns."""
     steps.run(outcome_of(session, operation), reply)
 
 
-async def outcome_of(session: Session, operation: Operation[T]) -> T | Failure:
+async def outcome_of[T](session: Session, operation: Operation[T]) -> T | Failure:
     """Await an operation, and return its result or failure. In a transaction, a failed operation is rolled back."""
     try:
         if session.workspace is None:

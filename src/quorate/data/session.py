@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from math import ceil
-from typing import Any, Final, Self, TypeVar, cast
+from typing import Any, Final, Self, cast
 
 from msgspec.structs import replace
 
@@ -62,9 +62,7 @@ from quorate.values.elements.elements import HASH, LIST, SORTED_SET, STREAM
 from quorate.values.registers.read_leases import r_without_lease
 from quorate.values.requests import PutRequest
 
-T = TypeVar("T")
-R = TypeVar("R", GetRequest, PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)
-Operation = Coroutine[Any, Any, T]
+type Operation[T] = Coroutine[Any, Any, T]
 """A coroutine of the data layer, or one that is done already (`data.workspaces.operations`). It may raise `Failed` or
 `CallerError`."""
 
@@ -376,13 +374,15 @@ class Session:
             self.note((request.bucket, request.key), events.effects_of_expiry(request, result, self.now_ms()))
         return result
 
-    async def ask(self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R) -> T:
+    async def ask[T, R: (GetRequest, PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)](
+        self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R
+    ) -> T:
         """Send `request` through the store's method `ask`, with this command's time limit, and return the result."""
         request = replace(request, timeout_ms=self.left_ms())
         answer: T | Failure = await steps.Wait(partial(ask, request))
         return raise_if_failure(await self.retry(ask, request, answer) if type(answer) is Failure else answer)
 
-    async def retry(
+    async def retry[T, R: (GetRequest, PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)](
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
         """Send a request again for as long as its `answer` is a temporary failure, and return the last answer."""
@@ -559,7 +559,7 @@ def _size_of_request(request: PutRequest) -> int:
     return size
 
 
-def raise_if_failure(result: T | Failure) -> T:
+def raise_if_failure[T](result: T | Failure) -> T:
     """Return the store's result, or raise `Failed`."""
     if type(result) is Failure:  # This is faster than `isinstance` when the result is not a failure.
         raise Failed(result)

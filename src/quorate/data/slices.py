@@ -5,21 +5,18 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.base.steps import Divided
 from quorate.data.session import Operation, Session
 from quorate.data.workspaces.operations import done
 
-T = TypeVar("T")
-U = TypeVar("U")
-
 ITEMS_PER_STEP: Final = 4_096
 """The size of a slice, for work that takes about a microsecond per item."""
 
 
-async def run_in_steps(session: Session, work: Divided[T]) -> T:
+async def run_in_steps[T](session: Session, work: Divided[T]) -> T:
     """Run `work` to its end, with a pause after each step."""
     while True:
         try:
@@ -30,7 +27,7 @@ async def run_in_steps(session: Session, work: Divided[T]) -> T:
         await session.pause()
 
 
-async def convert_slices(
+async def convert_slices[T, U](
     session: Session, items: list[T], convert: Callable[[list[T]], U], step: int = ITEMS_PER_STEP
 ) -> list[U]:
     """Apply `convert` to each slice of `items`, and return the results. A long list is emptied slice by slice, because
@@ -48,24 +45,26 @@ async def convert_slices(
     return parts
 
 
-def map_in_steps(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> Operation[list[U]]:
+def map_in_steps[T, U](
+    session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]
+) -> Operation[list[U]]:
     """Apply `convert` to each slice like `convert_slices`, and concatenate the results."""
     return done(list(convert(items))) if len(items) <= ITEMS_PER_STEP else _map_slices(session, items, convert)
 
 
-async def _map_slices(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
+async def _map_slices[T, U](session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
     found: list[U] = []
     await convert_slices(session, items, lambda part: found.extend(convert(part)))
     return found
 
 
-def collect_in_steps(session: Session, items: Iterator[T], step: int = ITEMS_PER_STEP) -> Operation[list[T]]:
+def collect_in_steps[T](session: Session, items: Iterator[T], step: int = ITEMS_PER_STEP) -> Operation[list[T]]:
     """Build a list from `items`, with a pause after each `step` items."""
     found = list(islice(items, step))
     return done(found) if len(found) < step else _collect_rest(session, found, items, step)
 
 
-async def _collect_rest(session: Session, found: list[T], items: Iterator[T], step: int) -> list[T]:
+async def _collect_rest[T](session: Session, found: list[T], items: Iterator[T], step: int) -> list[T]:
     part = found
     while len(part) == step:
         await session.pause()

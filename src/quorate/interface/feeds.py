@@ -107,7 +107,7 @@ def decode_cursor(text: str) -> Cursor:
         raw = urlsafe_b64decode(text + "=" * (-len(text) % 4))
         if xxh3_64_digest(raw[:-_CHECKSUM_BYTES]) == raw[-_CHECKSUM_BYTES:]:
             return msgspec.msgpack.decode(raw[:-_CHECKSUM_BYTES], type=Cursor)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         pass
     raise CallerError("the cursor is malformed; pass one that the feed has returned, unchanged")
 

@@ -22,7 +22,7 @@ from quorate.dynamo.requests import Collection, GetRequest, GetResult, PutReply,
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.record import Sibling
-from quorate.interface.calls.call import AdminCall, R, Reply
+from quorate.interface.calls.call import AdminCall, Reply
 from quorate.interface.calls.restores import RestoredKeys
 from quorate.interface.durability import Durability
 from quorate.interface.feeds import FeedList, FeedRequest
@@ -290,7 +290,7 @@ class HistoryWindow(Protocol):
 class ClusterAdmin(Protocol):
     """Takes the operators' calls, and the changes of whole buckets that data commands need too."""
 
-    def call(self, call: AdminCall[R], reply: Reply[R]) -> None:
+    def call[R](self, call: AdminCall[R], reply: Reply[R]) -> None:
         """Carry out an operator's call (`interface.calls`) that needs no user's session."""
 
     def restore(

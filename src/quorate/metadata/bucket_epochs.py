@@ -20,7 +20,7 @@ that was down would bring the records back.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -31,8 +31,6 @@ from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.base.ranges import COUNT_MAX, Bucket, BucketOrAll, Count, Text
-
-T = TypeVar("T")
 
 ENTRIES_MAX: Final = 20_000
 """The most buckets that can have their own `EpochEntry`. A bucket gets one when it is deleted or replaced
@@ -68,7 +66,7 @@ def prefix_lengths(names: Iterable[bytes]) -> list[int]:
     return sorted(distinct, reverse=True)
 
 
-def inherited_value(values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, shared: T) -> T:
+def inherited_value[T](values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, shared: T) -> T:
     """Return the value that `name` inherits from the longest matching wildcard other than itself, or else `shared`.
 
     `lengths` is the result of `prefix_lengths` for the keys of `values`.

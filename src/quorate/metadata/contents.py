@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -47,7 +47,6 @@ from quorate.metadata.workers import addresses_by_member
 from quorate.values.indexes.declarations import NO_INDEXES, IndexTable
 from quorate.values.transactions.traces import Traces
 
-SideT = TypeVar("SideT", Side, StagedRing)
 PAST_DIGESTS_MAX: Final = 32
 """The number of earlier rings whose digests a ring keeps."""
 BUCKETS_MAX = 10_000
@@ -372,7 +371,7 @@ def as_detached_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, s
     metadata = decode_ring_value(value)
     addresses = addresses_by_member(metadata.ring.members, peers)
 
-    def moved(side: SideT) -> SideT:
+    def moved[SideT: (Side, StagedRing)](side: SideT) -> SideT:
         members = [replace(one, peer_address=addresses.get(one.name, one.peer_address)) for one in side.members]
         return replace(side, members=members)
 

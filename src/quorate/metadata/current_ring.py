@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -61,8 +61,6 @@ WIPED_STORE_ERROR: Final = (
     " with that member's cluster file (--cluster). If there is no other, the data is lost: start a new cluster with an"
     " empty --data"
 )
-
-T = TypeVar("T")
 
 
 class _ParkedMessage(msgspec.Struct, gc=False):
@@ -184,7 +182,7 @@ class CurrentRing(LocalRing):
 
     # --- durability ---
 
-    def make_durable(
+    def make_durable[T](
         self, held: HeldReply[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None
     ) -> None:
         """Sync the Paxos state (the *ledger*), switch to the newest durable ring, and call `then` with the reply in

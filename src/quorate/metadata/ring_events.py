@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import asdict
 
@@ -14,8 +14,6 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.metadata.bucket_epochs import EpochEntry, is_wildcard
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.vote_changes import majority_change
-
-K = TypeVar("K")
 
 EVENTS_PER_RING_MAX: Final = 8
 NEW_VERSION_MESSAGE: Final = "now using ring version %d"
@@ -31,7 +29,7 @@ def ring_events(before: ClusterMetadata, after: ClusterMetadata) -> list[str]:
     return events
 
 
-def _changed_names(before: Mapping[K, object], after: Mapping[K, object]) -> list[K]:
+def _changed_names[K](before: Mapping[K, object], after: Mapping[K, object]) -> list[K]:
     return [] if before == after else [name for name in {**before, **after} if before.get(name) != after.get(name)]
 
 

@@ -10,7 +10,7 @@ An exact name or id always means that one node. Members on different hosts are n
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from quorate.base.errors import CallerError
 from quorate.net.address import PORT_MAX, join_address, split_address
@@ -29,10 +29,6 @@ class NamedNode(Protocol):
     def host(self) -> str: ...
 
 
-N = TypeVar("N", bound=NamedNode)
-T = TypeVar("T")
-
-
 def worker_name(host_name: str, index: int) -> str:
     return f"{host_name}.{index}"
 
@@ -45,20 +41,20 @@ def split_worker_name(name: str) -> tuple[str, int] | None:
     return host_name, int(digits)
 
 
-def workers_of(members: Sequence[N], host_name: str) -> dict[int, N]:
+def workers_of[N: NamedNode](members: Sequence[N], host_name: str) -> dict[int, N]:
     """Return the workers of the host with this name, by index."""
     named = [(split_worker_name(one.name), one) for one in members]
     found = {parts[1]: one for parts, one in named if parts is not None and parts[0] == host_name}
     return found if len({one.host for one in found.values()}) == 1 else {}
 
 
-def former_member(members: Sequence[N], name: str) -> N | None:
+def former_member[N: NamedNode](members: Sequence[N], name: str) -> N | None:
     """Return the member that a node with this name and an empty disk continues. The worker n4.1 continues a node n4."""
     exact = next((one for one in members if one.name == name), None)
     return exact or next((one for one in members if worker_name(one.name, 1) == name), None)
 
 
-def nodes_named(everybody: Sequence[N], name: str) -> list[N]:
+def nodes_named[N: NamedNode](everybody: Sequence[N], name: str) -> list[N]:
     """Return the nodes that an operator means by `name`, or an empty list. The first rule that matches applies:
 
     1. The node with this name or id.
@@ -84,7 +80,7 @@ def nodes_named(everybody: Sequence[N], name: str) -> list[N]:
     return found
 
 
-def by_host(everybody: Sequence[T], labels: Callable[[T], tuple[str, str]]) -> list[tuple[str, list[T]]]:
+def by_host[T](everybody: Sequence[T], labels: Callable[[T], tuple[str, str]]) -> list[tuple[str, list[T]]]:
     """Group the nodes by host: return (host's name, its workers), or (node's name, [node]) for a node that runs alone.
 
     Groups keep the order of `everybody`, and workers are sorted by index. `labels` returns a node's name and its
@@ -102,7 +98,7 @@ def by_host(everybody: Sequence[T], labels: Callable[[T], tuple[str, str]]) -> l
     return found
 
 
-def named_hosts(nodes: Sequence[N]) -> list[tuple[str, list[N]]]:
+def named_hosts[N: NamedNode](nodes: Sequence[N]) -> list[tuple[str, list[N]]]:
     """Group the nodes as commands name them. Nodes that only share a machine stay apart, unlike in `lanes.hosts_of`."""
     return by_host(nodes, lambda node: (node.name, node.host))
 

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait as Wait  # noqa: PLC0414
 from quorate.base.steps import run as run  # noqa: PLC0414
-
-T = TypeVar("T")
 
 
 def wait_ignoring_errors(ports: Ports, coroutine: Coroutine[Any, Any, object]) -> Wait[None]:
@@ -45,7 +43,7 @@ def pause(ports: Ports, delay_ms: float) -> Wait[None]:
     return Wait(start)
 
 
-def within(ports: Ports, wait: Wait[T], timeout_ms: float, late: T) -> Wait[T]:
+def within[T](ports: Ports, wait: Wait[T], timeout_ms: float, late: T) -> Wait[T]:
     """Return the result of `wait`, or `late` if it has not ended after `timeout_ms`."""
 
     def start(resume: Callable[[T], None]) -> None:
@@ -80,7 +78,7 @@ def admission(ports: Ports, background: BackgroundAdmission, operations: int) ->
     return Wait(start)
 
 
-def together(waits: Iterable[Wait[T]]) -> Wait[list[T]]:
+def together[T](waits: Iterable[Wait[T]]) -> Wait[list[T]]:
     """Start all `waits`, and return their results in order when all have ended. The caller must bound their number."""
 
     def start(resume: Callable[[list[T]], None]) -> None:
@@ -104,6 +102,6 @@ def together(waits: Iterable[Wait[T]]) -> Wait[list[T]]:
     return Wait(start)
 
 
-def concurrently(coroutines: Iterable[Coroutine[Any, Any, T]]) -> Wait[list[T]]:
+def concurrently[T](coroutines: Iterable[Coroutine[Any, Any, T]]) -> Wait[list[T]]:
     """Like `together`, for coroutines."""
     return together(Wait(partial(run, coroutine)) for coroutine in coroutines)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from struct import unpack
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from xxhash import xxh3_64_intdigest
@@ -33,7 +33,6 @@ log = logging.getLogger(__name__)
 HEAD_KEY: Final = PREFIX + b"head"
 _PARTITIONS_PER_STEP: Final = 16
 
-Document = TypeVar("Document")
 TreeShape = tuple[int, int, Scheme, dict[bytes, Scheme]]
 """The parameters that the trees were built with: partitions, leaves in each, the default scheme, and the buckets
 with other schemes.
@@ -165,7 +164,7 @@ class SavedTrees:
                 count -= 1
         return None if count else missing
 
-    def _read_document(self, row: bytes, kind: type[Document]) -> Document | None:
+    def _read_document[Document](self, row: bytes, kind: type[Document]) -> Document | None:
         return _decode_document(row, self._engine.get(Space.META, row) or b"", kind)
 
     # --- Saving ---
@@ -226,7 +225,7 @@ class SavedTrees:
         return xxh3_64_intdigest(msgspec.msgpack.encode(self._tree_shape()))
 
 
-def _decode_document(row: bytes, stored: bytes, kind: type[Document]) -> Document | None:
+def _decode_document[Document](row: bytes, stored: bytes, kind: type[Document]) -> Document | None:
     try:
         return msgspec.msgpack.decode(strip_checksum(stored, row) or b"", type=kind)
     except msgspec.DecodeError:

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -57,7 +57,6 @@ CHUNK_BUCKETS: Final = 16
 SNAPSHOT_CHUNKS: Final = 64
 """`snapshot` opens a new snapshot after this many chunks, because an open one holds memory and files."""
 
-T = TypeVar("T")
 
 Range = tuple[bytes, bytes]
 """(start, end): the storage keys with start ≤ key < end."""
@@ -358,7 +357,7 @@ def _read_blocks(cursors: list[Cursor], wants: Callable[[bytes], bool]) -> Itera
                 yield [row for prefix, group in groups if prefix and wants(prefix) for row in group]
 
 
-class _PacedScan(Generic[T]):
+class _PacedScan[T]:
     """Yields the items of `reads`, and awaits `pace` after each. It adds a pause if a read had to wait for the disk.
 
     It is not an async generator, because asyncio would start a task to close one that is abandoned.

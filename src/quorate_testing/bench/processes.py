@@ -133,7 +133,7 @@ def receive(pipe: Connection) -> Any:
     """Wait for a message from another process. Raises `ProcessLost` if that process has ended."""
     try:
         return pipe.recv()
-    except (EOFError, OSError):  # A process that dies in the midst of a message, or with one unread, causes an OSError.
+    except EOFError, OSError:  # A process that dies in the midst of a message, or with one unread, causes an OSError.
         raise _process_lost_error() from None
 
 

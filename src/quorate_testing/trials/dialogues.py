@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import hiredis
 
@@ -17,13 +17,11 @@ from quorate.base.limits import KIB
 from quorate.client.wire.protocol import encode
 from quorate_testing.sim.transactions.dialogue import BUCKETS, CONNECTION_LOST, Dialogue, Words, in_buckets
 
-T = TypeVar("T")
-
 CONNECT_TIMEOUT_S: Final = 0.5
 REPLY_TIMEOUT_S: Final = 15.0
 
 
-async def run_dialogue(address: str, password: str, dialogue: Dialogue[T], suffix: str = "") -> T:
+async def run_dialogue[T](address: str, password: str, dialogue: Dialogue[T], suffix: str = "") -> T:
     """Run `dialogue` on a new connection. Raises `Unavailable`, before it has begun, if the node does not answer.
 
     `suffix` is added to the names of buckets.

@@ -17,7 +17,7 @@ def copy_at_rest(source: Path, target: Path) -> Path:
             shutil.copytree(source, target)
             if _files_in(source) == before:
                 return target
-        except (FileNotFoundError, shutil.Error):
+        except FileNotFoundError, shutil.Error:
             pass
         shutil.rmtree(target, ignore_errors=True)
     raise AssertionError(f"{source} changed during each of {ATTEMPTS_MAX} copies")

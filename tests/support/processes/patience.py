@@ -9,7 +9,6 @@ from __future__ import annotations
 import subprocess
 import time
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 from urllib.error import HTTPError
 
 from redis import ResponseError
@@ -18,8 +17,6 @@ from quorate.base.errors import OutcomeUnknown, Unavailable
 from quorate.cli.connections.link import Link
 from quorate.cli.exit_codes import OUTCOME_UNKNOWN, UNAVAILABLE
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, run_cli
-
-T = TypeVar("T")
 
 _PAUSE_S = 0.1
 PATIENT_CLIENTS = f"""\
@@ -44,7 +41,7 @@ def run_patiently(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     return run_cli(*arguments, "--timeout-ms", str(PATIENT_TIMEOUT_MS))
 
 
-def retry_until_answered(request: Callable[[], T]) -> T:
+def retry_until_answered[T](request: Callable[[], T]) -> T:
     """Return the result of `request`, and retry it after temporary errors. It may use a `Link`, redis-py or urllib."""
     ends_s = time.monotonic() + EVENT_TIMEOUT_S
     while True:

@@ -61,7 +61,7 @@ def parse_options(arguments: list[bytes], first: int) -> dict[bytes, bytes]:
 
 
 class _Session(asyncio.Protocol):
-    def __init__(self, node: "FakeNode") -> None:
+    def __init__(self, node: FakeNode) -> None:
         self.node = node
         self.reader = hiredis.Reader()
         self.authenticated = node.cluster.password is None
@@ -85,7 +85,7 @@ class _Session(asyncio.Protocol):
 class FakeNode:
     """A fake node. `commands` lists the commands that it received, and `script` overrides its replies."""
 
-    def __init__(self, cluster: "FakeCluster", number: int) -> None:
+    def __init__(self, cluster: FakeCluster, number: int) -> None:
         self.cluster = cluster
         self.number = number
         self.script: Script | None = None
@@ -153,7 +153,7 @@ class FakeCluster:
         self.context = 0
         """The number of contexts issued so far, which makes each one unique."""
 
-    def __enter__(self) -> "FakeCluster":
+    def __enter__(self) -> FakeCluster:
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self.thread.start()

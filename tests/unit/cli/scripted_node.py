@@ -75,6 +75,6 @@ class ScriptedNode:
 def _completed(command: list[bytes], reply: bytes) -> bytes:
     try:
         body = json.dumps(filled(parse_call(command).reply_type(), json.loads(reply.partition(b"\r\n")[2]))).encode()
-    except (CallerError, ValueError):
+    except CallerError, ValueError:
         return reply
     return b"$%d\r\n%b\r\n" % (len(body), body)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, time
 from decimal import Decimal
 from enum import Enum, IntEnum
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -72,10 +72,7 @@ class Pair(NamedTuple):
     right: int
 
 
-T = TypeVar("T")
-
-
-class Box(pydantic.BaseModel, Generic[T]):
+class Box[T](pydantic.BaseModel):
     item: T
 
 

@@ -58,7 +58,7 @@ def test_an_update_keeps_the_stored_name_and_a_put_follows_the_model(options, te
 
 class Line(pydantic.BaseModel, alias_generator=to_camel, extra="forbid", defer_build=True):
     item_count: int = 1
-    sub_lines: list["Line"] = []
+    sub_lines: list[Line] = []
 
     @pydantic.computed_field
     @property
@@ -149,7 +149,7 @@ class Sparse(msgspec.Struct, rename="camel", omit_defaults=True):
 
 
 class Chain(msgspec.Struct):
-    links: "dict[str, Chain]" = {}
+    links: dict[str, Chain] = {}
     order: Sparse | None = None
 
 

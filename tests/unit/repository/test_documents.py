@@ -70,7 +70,7 @@ def test_the_commands_and_options_that_the_documents_name_exist(page: Path) -> N
         try:
             if command is not None:
                 command.make_context(words[0], options)
-        except (click.exceptions.Exit, click.exceptions.NoArgsIsHelpError, click.BadParameter, click.BadOptionUsage):
+        except click.exceptions.Exit, click.exceptions.NoArgsIsHelpError, click.BadParameter, click.BadOptionUsage:
             continue
         except click.UsageError as error:
             wrong.append((words, error.format_message()))

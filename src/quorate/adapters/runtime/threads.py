@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from quorate.base.steps import Wait
 
-T = TypeVar("T")
 
-
-async def in_thread(function: Callable[..., T], *arguments: object) -> T:
+async def in_thread[T](function: Callable[..., T], *arguments: object) -> T:
     """Run `function` in a thread and return its result. This is `asyncio.to_thread` for `base.steps` coroutines."""
     future = asyncio.get_running_loop().run_in_executor(None, function, *arguments)
     await Wait[object](future.add_done_callback)

@@ -125,7 +125,7 @@ def read_recorded_gaps(store: Path) -> list[Gap]:
     for folder in sorted((store / DAMAGED_FOLDER_NAME).glob("[0-9]*")):
         try:
             found += msgspec.json.decode((folder / GAPS_FILE_NAME).read_bytes(), type=list[Gap])
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             found.append(Gap(Space.DATA, b"", END))
     return found
 

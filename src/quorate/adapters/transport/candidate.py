@@ -108,7 +108,7 @@ async def answer_candidates(
         except HandshakeRefused as refusal:
             if refusal.answer is not None:
                 link.write(refusal.answer)
-        except (OSError, PeerError):
+        except OSError, PeerError:
             pass  # The other candidate will ask again.
         finally:
             writer.close()

@@ -45,7 +45,7 @@ def proven_key(proof: str, channel: bytes) -> str:
     try:
         signature = bytes.fromhex(proof[_PUBLIC_KEY_DIGITS:])
         Ed25519PublicKey.from_public_bytes(bytes.fromhex(public)).verify(signature, _SIGNATURE_PREFIX + channel)
-    except (ValueError, InvalidSignature):
+    except ValueError, InvalidSignature:
         return ""
     return public
 

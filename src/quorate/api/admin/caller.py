@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from quorate.api.logins import Logins
 from quorate.base.failure import Failure
 from quorate.data.session import Session
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 from quorate.interface.store import Store
 
 
@@ -21,10 +21,10 @@ class Caller(NamedTuple):
     logins: Logins
 
 
-_Handler = Callable[[Any, Caller], Awaitable[R | Failure]]
+type _Handler[R] = Callable[[Any, Caller], Awaitable[R | Failure]]
 HANDLERS: Final[dict[type, _Handler[Any]]] = {}
 
 
-def serves(*kinds: type[AdminCall[R]]) -> Callable[[_Handler[R]], None]:
+def serves[R](*kinds: type[AdminCall[R]]) -> Callable[[_Handler[R]], None]:
     """Declare the decorated function the handler of these calls."""
     return lambda handler: HANDLERS.update(dict.fromkeys(kinds, handler))

@@ -12,7 +12,7 @@ from quorate.api.admin.caller import HANDLERS, Caller
 from quorate.base.failure import Failure
 from quorate.base.steps import Wait
 from quorate.interface.calls import access, backups, buckets, maintenance, members, reports, restores
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 
 CALLS: Final[list[type[AdminCall[Any]]]] = [
     kind
@@ -22,7 +22,7 @@ CALLS: Final[list[type[AdminCall[Any]]]] = [
 ]
 
 
-async def perform(call: AdminCall[R], caller: Caller) -> R | Failure:
+async def perform[R](call: AdminCall[R], caller: Caller) -> R | Failure:
     """Run this as an operation of the caller's session. It raises like one, and returns the node's failures."""
     if handler := HANDLERS.get(type(call)):
         return cast("R | Failure", await handler(call, caller))

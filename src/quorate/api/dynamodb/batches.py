@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec import Raw
 
@@ -38,9 +38,6 @@ from quorate.data.tables.errors import IndexMismatch, KeyMismatch, TableError, i
 from quorate.data.tables.table import KEY_MISMATCH_ERROR, Table
 from quorate.data.tables.values import SEVERAL_TYPES_ERROR, Item, checked_item
 from quorate.data.transactions.quotas import require_room
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 DUPLICATE_KEYS_MESSAGE: Final = "Provided list of item keys contains duplicates"
 _TABLE_NAME_SHAPE: Final = structure(TableName=TABLE_NAME)
@@ -78,7 +75,7 @@ def _map_constraint_error(quoted: str, part: str, *rules: str) -> TableError:
     return validation_error(f"Value '{quoted}' at 'requestItems' failed to satisfy constraint: {rule}")
 
 
-async def try_each(
+async def try_each[T, R](
     call: Call, parts: Sequence[T], run: Callable[[Session, T], sessions.Operation[R]]
 ) -> list[R | Exception]:
     """Call `run` on each entry of a batch, and return each one's result or error. Raises `Failed` if any entry has an
@@ -98,7 +95,7 @@ async def try_each(
     return results
 
 
-def _raise_if_all_failed(results: list[R | Exception]) -> list[R | Exception]:
+def _raise_if_all_failed[R](results: list[R | Exception]) -> list[R | Exception]:
     """Return `results` unchanged, or raise the first error if every entry of the batch has failed."""
     if isinstance(results[0], Exception) and all(isinstance(result, Exception) for result in results):
         raise results[0]

@@ -105,7 +105,7 @@ def recovery_advice(call: Call, operation: str, body: bytes) -> str:
         return ""
     try:
         request = msgspec.json.decode(body[:_RESTORE_REQUEST_BYTES_MAX], type=_RestoreRequest)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         request = _RestoreRequest()
     source = request.source_table_name or request.source_table_arn.rpartition("/")[2] or "TABLE"
     names = (quote_shell_word(f"{BUCKET_PREFIX.decode()}{one}") for one in (source, request.target_table_name))

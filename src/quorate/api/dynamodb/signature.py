@@ -85,7 +85,7 @@ def verify(
 def _check_time(signature: Signature, signed_at: str, now_ms: int) -> None:
     try:
         signed_ms = 1000 * datetime.fromisoformat(signed_at.encode("ascii").decode()).astimezone(UTC).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         message = "Authorization header requires existence of a 'X-Amz-Date' header in ISO-8601 basic format."
         raise TableError("IncompleteSignatureException", message) from None
     day, _, service, _ = signature.scope.split("/")

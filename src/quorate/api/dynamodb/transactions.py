@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -23,8 +23,6 @@ from quorate.data.tables.storage import ITEM_DECODER, load
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item, checked_item, item_size, value_size
 from quorate.data.tables.writes import TransactionCancelled, Write
-
-T = TypeVar("T")
 
 _WRITE_KINDS_BY_MEMBER: Final = {
     "ConditionCheck": writes.CHECK,
@@ -98,7 +96,7 @@ def _idempotency_token(call: Call, request: Document, entries: list[Document]) -
     return None
 
 
-def without_mismatches(results: Sequence[T | KeyMismatch]) -> list[T]:
+def without_mismatches[T](results: Sequence[T | KeyMismatch]) -> list[T]:
     """Return `results` if none of them is a `KeyMismatch`. Otherwise cancel the transaction by raising
     `TransactionCancelled`."""
     valid = [result for result in results if not isinstance(result, KeyMismatch)]

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
 
 import msgspec
 from aiohttp import HttpVersion11, web
@@ -23,8 +22,6 @@ from quorate.api.http.direct import DirectRequest, encode_fields, encode_head
 from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, HTTP_PIECE_BYTES
 from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
-
-Document = TypeVar("Document")
 
 
 async def read_value(call: Call) -> bytes:
@@ -83,7 +80,9 @@ async def _receive_body(call: Call, request: web.BaseRequest, bytes_max: int, ad
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
 
-async def read_document(call: Call, kind: type[Document], bytes_max: int = HTTP_DOCUMENT_BYTES_MAX) -> Document:
+async def read_document[Document](
+    call: Call, kind: type[Document], bytes_max: int = HTTP_DOCUMENT_BYTES_MAX
+) -> Document:
     """Read the request's body as a JSON document of the type `kind`. Raises `Problem`."""
     content_type = call.request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
     if content_type != JSON_TYPE:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias, TypeVar, TypeVarTuple
+from typing import Any, TypeVarTuple
 
 import msgspec
 from aiohttp import web
@@ -31,9 +31,8 @@ from quorate.data.tables.internal_keys import check_plain_write
 from quorate.interface.store import Store
 from quorate.metadata.users import Account
 
-Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
-Request: TypeAlias = DirectRequest | web.BaseRequest
+type Request = DirectRequest | web.BaseRequest
 
 JSON_TYPE = "application/json"
 OUT_OF_MEMORY_MESSAGE = "other clients are using all of this node's memory for large values; retry later"
@@ -132,7 +131,7 @@ class Call:
         self.login = login
         self.check_right(self.need, self.path.get("bucket", b""))
 
-    async def perform(self, operation: Callable[[Session], Operation[Result]]) -> Result:
+    async def perform[Result](self, operation: Callable[[Session], Operation[Result]]) -> Result:
         """Run an operation of the data layer with this call's rights and options. Raises a `Problem` if it fails."""
         session = Session(self.server.database, self.account, self._session_options())
         if self.options.get("local"):
@@ -185,11 +184,11 @@ class ShortResponse:
         self.body = body
 
 
-Response: TypeAlias = ShortResponse | web.StreamResponse
+type Response = ShortResponse | web.StreamResponse
 Handler = Callable[[Call], Awaitable[Response]]
 
 
-async def await_callback(
+async def await_callback[*Arguments, Result](
     operation: Callable[[*Arguments, Callable[[Result], None]], None], *arguments: *Arguments
 ) -> Result:
     """Call `operation` with a callback as its last argument, and return the result that the callback receives."""
@@ -204,7 +203,7 @@ async def await_callback(
     return await future
 
 
-async def await_or_raise(
+async def await_or_raise[*Arguments, Result](
     operation: Callable[[*Arguments, Callable[[Result | Failure], None]], None],
     *arguments: *Arguments,
     refused: str = "bad-request",

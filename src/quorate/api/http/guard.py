@@ -118,7 +118,7 @@ def parse_credentials(authorization: str, users: Container[str]) -> tuple[bytes,
         case "basic" if authorization != LOGGED_OUT:
             try:
                 name, colon, given = base64.b64decode(credentials, validate=True).partition(b":")
-            except (binascii.Error, ValueError):
+            except binascii.Error, ValueError:
                 return None
             return (name or DEFAULT_USER.encode(), given) if colon else None
     return None

@@ -52,7 +52,7 @@ def parse_http_date(field: bytes) -> int | None:
     try:
         date = parsedate_to_datetime(field.decode("latin-1"))
         return int((date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar, Unpack, cast
+from typing import Final, Unpack, cast
 
 from msgspec.structs import replace
 
@@ -38,9 +38,6 @@ from quorate.data.workspaces import publications
 from quorate.data.workspaces.publications import Message
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import PutRequest
-
-T = TypeVar("T")
-A = TypeVar("A")
 
 
 class Call(Session):
@@ -177,7 +174,7 @@ def encode_result(result: bytes | Failure) -> bytes:
     return result if isinstance(result, bytes) else replies.failure(result)
 
 
-async def until_served(call: Call, run: Callable[[Call, A], Operation[T]], arguments: A) -> T:
+async def until_served[A, T](call: Call, run: Callable[[Call, A], Operation[T]], arguments: A) -> T:
     """Run a command on its client's node. Run it again if it has done nothing because of load, contention or a
     stall."""
     connection = call.connection

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
@@ -11,10 +10,8 @@ from quorate.data import slices
 from quorate.data.session import Operation
 from quorate.data.workspaces.operations import done
 
-T = TypeVar("T")
 
-
-def array(
+def array[T](
     call: Call, items: list[T], encode: Callable[[T], bytes], header: bytes = b"", step: int = slices.ITEMS_PER_STEP
 ) -> Operation[bytes]:
     """Encode an array with one element per item. `header`, if given, replaces the array's header. If `items` is long,
@@ -25,7 +22,9 @@ def array(
     return _array_in_steps(call, items, encode, header, step)
 
 
-async def _array_in_steps(call: Call, items: list[T], encode: Callable[[T], bytes], header: bytes, step: int) -> bytes:
+async def _array_in_steps[T](
+    call: Call, items: list[T], encode: Callable[[T], bytes], header: bytes, step: int
+) -> bytes:
     return b"".join([header, *await slices.convert_slices(call, items, lambda part: b"".join(map(encode, part)), step)])
 
 
@@ -42,7 +41,7 @@ def fields(call: Call, items: list[tuple[bytes, bytes]]) -> Operation[bytes]:
     return array(call, items, lambda item: replies.bulk(item[0]) + replies.bulk(item[1]), header)
 
 
-def pairs(call: Call, items: list[T], encode: Callable[[T], bytes]) -> Operation[bytes]:
+def pairs[T](call: Call, items: list[T], encode: Callable[[T], bytes]) -> Operation[bytes]:
     """Encode two elements per item: as an array of pairs in RESP3, and as one flat array in RESP2."""
     if call.resp3:
         return array(call, items, lambda item: b"*2\r\n" + encode(item))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.api.resp.call import Call, await_own_messages, until_served
 from quorate.api.resp.command import Command
@@ -12,8 +12,6 @@ from quorate.api.resp.pops import counted_in_flight
 from quorate.data.keys import Key
 from quorate.data.session import Operation
 from quorate.data.transactions.one_key import Access, atomically_on_key
-
-T = TypeVar("T")
 
 _OVERWRITES: Final = frozenset(["set", "setex", "psetex", "mset"])
 
@@ -31,7 +29,7 @@ def combined_access(accesses: list[Access]) -> Access:
     return Access.UPDATE
 
 
-async def run_on_one_key(call: Call, key: Key, body: Callable[[Call], Operation[T]], access: Access) -> T:
+async def run_on_one_key[T](call: Call, key: Key, body: Callable[[Call], Operation[T]], access: Access) -> T:
     if call.state.has_published:
         await await_own_messages(call)
     with counted_in_flight(call):

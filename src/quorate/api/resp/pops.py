@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, Generic, Protocol, TypeVar, cast
+from typing import Final, Protocol, cast
 
 from quorate.api.resp.call import Call, await_own_messages, until_served
 from quorate.api.resp.client_state import ClientState
@@ -42,13 +42,10 @@ class Requeueable(Protocol):
     async def requeue(self, session: Session) -> Failure | None: ...
 
 
-T = TypeVar("T")
-S = TypeVar("S", bound=Session)
-R = TypeVar("R", bound=Requeueable)
-PopFunction = Callable[[Call], Operation[R | None]]
+type PopFunction[R: Requeueable] = Callable[[Call], Operation[R | None]]
 
 
-class Pop(Generic[R]):
+class Pop[R: Requeueable]:
     """One attempt to pop elements. It counts as in flight until `end`, when they have been delivered or requeued.
 
     If the outcome stays unknown for too long, `dismiss` is called to reply to the client, and the node continues
@@ -105,7 +102,7 @@ class Pop(Generic[R]):
         self._server.pops_in_flight -= 1
         self._dismiss_client = None  # Break the reference cycle.
 
-    def _enable_resolving(self, session: S) -> S:
+    def _enable_resolving[S: Session](self, session: S) -> S:
         session.adjust(resolve_ms=LOCKED_IN_DOUBT_MS, keeps_resolving=self.keeps_resolving)
         return session
 
@@ -122,7 +119,7 @@ class Pop(Generic[R]):
         return True
 
 
-class NonBlockingPop(Generic[R]):
+class NonBlockingPop[R: Requeueable]:
     """A pop that does not block. Unless it is slow, it still serves a client that has half-closed its connection."""
 
     def __init__(
@@ -176,7 +173,7 @@ def may_be_undone(call: Call, keys: Sequence[Key]) -> bool:
     return call.taken is not None or can_requeue(call, keys)
 
 
-async def _take_without_undo(call: Call, take: Callable[[Call], Operation[T | None]]) -> T | None:
+async def _take_without_undo[T](call: Call, take: Callable[[Call], Operation[T | None]]) -> T | None:
     """Run a pop that is never requeued, and report it to the enclosing transaction or script, if any."""
     taken = await take(call)
     if taken is not None and call.on_pop is not None:
@@ -184,7 +181,7 @@ async def _take_without_undo(call: Call, take: Callable[[Call], Operation[T | No
     return taken
 
 
-async def _take_always_writable(call: Call, keys: Sequence[Key], take: PopFunction[R]) -> R | None:
+async def _take_always_writable[R: Requeueable](call: Call, keys: Sequence[Key], take: PopFunction[R]) -> R | None:
     """Pop from an always-writable bucket, and requeue the elements if the client has given up by then."""
     began_ms = call.database.clock.monotonic_ms()
     with counted_in_flight(call):
@@ -243,7 +240,7 @@ async def _wait_until_reply_is_next(call: Call) -> None:
     call.renew_rights()
 
 
-async def run_nonblocking_pop(call: Call, keys: Sequence[Key], take: PopFunction[R]) -> R | None:
+async def run_nonblocking_pop[R: Requeueable](call: Call, keys: Sequence[Key], take: PopFunction[R]) -> R | None:
     """Run a pop that does not block. Returns None if there is nothing to pop."""
     await _wait_until_reply_is_next(call)
     if call.workspace is None and all(map(call.coordinates_edits, keys)):
@@ -299,7 +296,7 @@ async def run_getdel(call: Call, key: Key) -> bytes | None:
         return await take(call)
 
 
-async def run_until_outcome_known(
+async def run_until_outcome_known[T](
     call: Call,
     keys: Iterable[Key],
     body: Callable[[Call], Operation[T]],

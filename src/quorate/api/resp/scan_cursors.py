@@ -90,7 +90,7 @@ class ScanCursors:
         """Handle a position, or a request for one, from another node."""
         try:
             position = msgspec.msgpack.decode(message, type=_Position)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return
         known = self._find_position(position.number)
         if known is not None and not position.text:

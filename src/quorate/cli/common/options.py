@@ -9,7 +9,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import reduce
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import click
 
@@ -20,7 +20,6 @@ from quorate.base.plain_text import printable
 from quorate.cli.exit_codes import ERROR
 from quorate.metadata.users import DEFAULT_USER
 
-F = TypeVar("F", bound=Callable[..., Any])
 _REMOTE_PATH_PATTERN = re.compile(r"[A-Za-z0-9][\w+.:-]+:/|[\w.-]+@[\w.-]+:")
 """Matches URLs, and the remote paths of scp, rsync and rclone: s3://bucket, host:/path, user@host:path."""
 _UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
@@ -30,7 +29,7 @@ _DURATION_TERM_PATTERN: Final = r"([0-9]{1,12}(?:\.[0-9]{1,6})?)([smhdw])"
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
 
 
-def stack_decorators(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
+def stack_decorators[F: Callable[..., Any]](*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
     """Combine `decorators` into one, as if they were written above a function in this order."""
     return lambda function: reduce(lambda inner, decorate: decorate(inner), reversed(decorators), function)
 

@@ -10,7 +10,6 @@ import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from quorate.base.errors import OutcomeUnknown, Overloaded, Unavailable
 
@@ -19,7 +18,6 @@ ATTEMPT_MIN_S = 1.0
 ATTEMPT_MAX_S = 5.0
 DELAY_MIN_S = 0.05
 DELAY_MAX_S = 2.0
-T = TypeVar("T")
 
 
 class RetryWindow:
@@ -32,7 +30,7 @@ class RetryWindow:
         self._succeeded_at = time.monotonic()
         self.retries = 0
 
-    async def call(self, attempt: Callable[[], Awaitable[T]], only_overloaded: bool = False) -> T:
+    async def call[T](self, attempt: Callable[[], Awaitable[T]], only_overloaded: bool = False) -> T:
         """Return the result of `attempt`, which must be safe to repeat.
 
         Raises `Unavailable` when the job has made no progress for too long. It does so even if the last attempt raised

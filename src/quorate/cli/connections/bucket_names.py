@@ -19,7 +19,7 @@ def has_properties(link: Link, bucket: bytes) -> bool:
 def may_hold_keys(link: Link, bucket: bytes) -> bool:
     try:
         cursor, keys, *_ = link.command("KV.KEYS", bucket, "LIMIT", 1)
-    except (CallerError, Unavailable):  # The user may lack the right to list the bucket's keys.
+    except CallerError, Unavailable:  # The user may lack the right to list the bucket's keys.
         return True
     return bool(cursor or keys)
 

@@ -51,7 +51,7 @@ def fetch_sizes(link: Link, bucket: bytes = b"") -> tuple[dict[str, BucketSize],
     while True:
         try:
             page = link.call(call)
-        except (CallerError, Unavailable):
+        except CallerError, Unavailable:
             return sizes, False
         sizes |= {one.bucket: BucketSize(one.keys, one.bytes) for one in page.buckets if one.keys}
         is_complete &= page.complete

@@ -11,12 +11,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from quorate.base.errors import QuorateError, Unavailable
 from quorate.base.reply_codes import ReplyCode
 from quorate.cli.connections.link import Link, PasswordRefused
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 from quorate.interface.calls.members import ListMembers
 from quorate.interface.reports.documents import ClusterDocument, MembersDocument, TransfersDocument
 
@@ -24,7 +23,6 @@ RECONNECT_TIMEOUT_S = 60.0
 """How long a command keeps polling the progress of a change while no node responds."""
 POLL_INTERVAL_S = 0.5
 ANSWER_TIMEOUT_S = 20.0
-_Versioned = TypeVar("_Versioned", bound=ClusterDocument | MembersDocument | TransfersDocument)
 
 
 class ClusterLink(Link):
@@ -35,7 +33,7 @@ class ClusterLink(Link):
         self._addresses_to_try = [node]
         """The addresses in the order in which they are tried, beginning with the current one."""
 
-    def ask_any_member(self, call: AdminCall[R]) -> R:
+    def ask_any_member[R](self, call: AdminCall[R]) -> R:
         """Return the reply of the first known member that answers. Raises `Unavailable` if none does.
 
         A change is sent to the next member only if the previous member certainly did not execute it.
@@ -69,7 +67,9 @@ class ClusterLink(Link):
         self._addresses_to_try = [address for other in others for address in (here, other)] or [here]
         return document
 
-    def until(self, done: Callable[[_Versioned], bool], call: AdminCall[_Versioned], version: int) -> _Versioned:
+    def until[Versioned: ClusterDocument | MembersDocument | TransfersDocument](
+        self, done: Callable[[Versioned], bool], call: AdminCall[Versioned], version: int
+    ) -> Versioned:
         """Repeat `call` until `done` accepts a reply, and return that reply.
 
         Replies of a ring older than `version`, or than the newest ring seen, are ignored. Raises `Unavailable` if no

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import wraps
-from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, Self, cast
 
 import click
 
@@ -37,13 +37,13 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.cli.common.options import F, json_option, stack_decorators
+from quorate.cli.common.options import json_option, stack_decorators
 from quorate.cli.connections.tls import tls_options, wrap_in_tls
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import HTTP_PORT_ERROR, AttemptFailure, FailureKind, encode, failure_of_error
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 from quorate.server.addresses import admin_address, parse_address
 from quorate.server.directory.json_files import reason
 
@@ -72,9 +72,6 @@ _ERRORS_BY_FAILURE_KIND: dict[FailureKind, type[QuorateError]] = {
 class _JobStatus(Protocol):
     @property
     def is_running(self) -> bool: ...
-
-
-_Status = TypeVar("_Status", bound=_JobStatus)
 
 
 class PasswordRefused(CallerError):
@@ -192,7 +189,7 @@ class Link:
             self._ask(connection, ("KV.CLUSTER",))
         return connection
 
-    def call(self, call: AdminCall[R]) -> R:
+    def call[R](self, call: AdminCall[R]) -> R:
         """Make an operator's call, and return its reply. Raises the same errors as `command`."""
         return call.read_reply(self.command(*call.words(), write=call.is_sent_once))
 
@@ -268,7 +265,7 @@ def _open_if_reply(address: str, timeout_s: float, command: bytes, accepts: Call
         connection = _open(address, timeout_s)
     except ConnectionRefusedError:
         raise
-    except (OSError, Unavailable):
+    except OSError, Unavailable:
         return None
     if accepts(connection.exchange(encode(command), timeout_s * 1000)):
         return connection
@@ -295,7 +292,7 @@ class Cluster(NamedTuple):
         """Connect to the cluster."""
         return Link(self.node, self.password, reply_timeout_s, patience_ms)
 
-    def call(self, call: AdminCall[R]) -> R:
+    def call[R](self, call: AdminCall[R]) -> R:
         """Make one call on a connection of its own."""
         with self.link() as link:
             return link.call(call)
@@ -317,11 +314,11 @@ class MemberRoute(NamedTuple):
         """Connect to the member, directly or through the relaying node."""
         return Link(*self.entry, reply_timeout_s, prefix=self.prefix)
 
-    def call(self, call: AdminCall[R]) -> R:
+    def call[R](self, call: AdminCall[R]) -> R:
         with self.link() as link:
             return link.call(call)
 
-    def job(self, start: AdminCall[_Status], show: AdminCall[_Status]) -> Iterator[_Status]:
+    def job[Status: _JobStatus](self, start: AdminCall[Status], show: AdminCall[Status]) -> Iterator[Status]:
         """Start a job, and yield its status until it has ended. The node delays its replies, so this needs no sleep."""
         with self.link() as link:
             found = link.call(start)
@@ -349,7 +346,7 @@ _node_options = stack_decorators(
 )
 
 
-def node_options(function: F) -> F:
+def node_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options of every command that talks to a running node: --node, --user, --password, --tls and --json.
 
     The command receives `cluster` and `as_json`.

@@ -69,7 +69,7 @@ def http_get(address: str, path: str, timeout_s: float, bytes_max: int) -> bytes
     try:
         connection.request("GET", path)
         return connection.getresponse().read(bytes_max)
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return b""
     finally:
         connection.close()

@@ -11,14 +11,14 @@ from typing import Final
 from quorate.base.errors import QuorateError
 from quorate.base.members import Member
 from quorate.cli.connections.link import Cluster
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 
 _WAIT_S: Final = 1.5
 """The time for all answers together. A dead host costs the command this long."""
 _ASKED_MAX: Final = 8
 
 
-def ask_other_sides(cluster: Cluster, cluster_id: str, members: Sequence[Member], call: AdminCall[R]) -> list[R]:
+def ask_other_sides[R](cluster: Cluster, cluster_id: str, members: Sequence[Member], call: AdminCall[R]) -> list[R]:
     """Send `call` to one of `members` on each host, and return the replies that arrive in time."""
     addresses = {(one.host, one.name.partition(".")[0]): one.client_address for one in members}
     documents: dict[str, R] = {}

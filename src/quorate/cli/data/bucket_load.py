@@ -42,7 +42,7 @@ from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.versions.actor import EPOCH_BITS
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 from quorate.interface.calls.restores import CheckRows, LoadRows
 from quorate.metadata.table_names import BUCKET_PREFIX
 
@@ -304,7 +304,7 @@ class BlockLoader:
         differing = set(reply.differing)
         return [row for place, row in enumerate(block) if place not in differing]
 
-    async def _send_block(self, block: list[Row], make_call: Callable[[], AdminCall[R]]) -> R | None:
+    async def _send_block[R](self, block: list[Row], make_call: Callable[[], AdminCall[R]]) -> R | None:
         """Send `block` to a replica of its first key. Return the reply, or None if the node refused the block."""
 
         async def attempt() -> R | None:

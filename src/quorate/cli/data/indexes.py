@@ -150,7 +150,7 @@ def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tup
     try:
         for keys, more in link.pages(["KV.QUERY", bucket, name, "TEXT"], None if count_all else COUNTED_MAX):  # noqa: B007
             count += len(keys)
-    except (CallerError, Unavailable):  # The index is still being built, or belongs to a DynamoDB table.
+    except CallerError, Unavailable:  # The index is still being built, or belongs to a DynamoDB table.
         return None, False
     return count, more
 

@@ -96,7 +96,7 @@ def _table_of_request(line: bytes, key_field: str | None) -> str | None:
     """Return the table that a request for one item names, or None for any other row."""
     try:
         row = _decode(line.removeprefix(BYTE_ORDER_MARK))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(row, dict) or (key_field and all(name in row for name in key_fields(key_field, row))):
         return None

@@ -105,7 +105,7 @@ def begins_with_item(file: BinaryIO, key_field: str | None = None) -> bool:
     line = next(filter(bytes.strip, iter(partial(file.readline, ROW_BYTES_MAX), b"")), b"")
     try:
         return bool(_write_for_bucket(_decode_row(line.removeprefix(BYTE_ORDER_MARK)), key_field).attributes)
-    except (CallerError, ValueError, RecursionError):
+    except CallerError, ValueError, RecursionError:
         return False
 
 

@@ -131,7 +131,7 @@ def shows_expiries(line: bytes) -> bool:
     try:
         found = _decode_line(line)
         return line.rstrip(b"\r\n").endswith(_FORMAT_MARKER) or any(map(_is_after_format_1, found.siblings or [found]))
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
 
 
@@ -147,7 +147,7 @@ def _is_after_format_1(line: _ExportLine) -> bool:
 def refuse_newer_export(path: object, first_line: bytes) -> None:
     try:
         found = msgspec.json.decode(first_line, type=_FormatField).export_format
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return
     if found > EXPORT_FORMAT:
         raise NewerFormat(path, f"it has export format {found}, and this version reads formats up to {EXPORT_FORMAT}")
@@ -170,7 +170,7 @@ def _value_to_line(value: Value) -> _ExportLine:
             line.value = msgspec.Raw(data)
             return line
         line.value = msgspec.Raw(msgspec.json.format(data, indent=-1))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         pass
     line.value_base64 = data
     return line
@@ -201,7 +201,7 @@ def split_in_two(value: Value) -> tuple[Value, Value] | None:
         document = json.loads(value.data)
         divided = _split_stream(document) if value.content_type == _STREAM_TYPE else _split_members(document)
     # Leave an invalid value whole, so that the node reports what is wrong with it.
-    except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
+    except ValueError, RecursionError, LookupError, TypeError, AttributeError:
         return None
     if divided is None:
         return None

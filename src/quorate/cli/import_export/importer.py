@@ -293,7 +293,7 @@ class Importer:
 async def _put_or_reject(put: Callable[[Row], Awaitable[str]], row: Row, rejected: list[Rejected]) -> str | Exception:
     try:
         return await put(row)
-    except (Forbidden, BucketFull):
+    except Forbidden, BucketFull:
         raise  # This error would apply to every row, so it ends the import.
     except (CallerError, _RowInDoubt) as error:
         rejected.append(_make_rejection(row, str(error)))

@@ -24,7 +24,7 @@ from quorate.base.errors import CallerError, StartupError
 from quorate.cli.common.options import is_same_file
 from quorate.cli.connections.link import Cluster
 from quorate.cli.import_export.rows import Rejected
-from quorate.server.directory.json_files import Kind, raise_os_errors_as, read_as, write_document
+from quorate.server.directory.json_files import raise_os_errors_as, read_as, write_document
 
 _FINGERPRINT_BYTES = 64 * 1024
 RESTART_ADVICE = "start over with --restart"
@@ -134,7 +134,7 @@ class Journal:
             self.path.unlink()
 
 
-def read_journal(path: Path, kind: type[Kind]) -> Kind | None:
+def read_journal[Kind](path: Path, kind: type[Kind]) -> Kind | None:
     try:
         return read_as(path, kind, "the import journal", RESTART_ADVICE)
     except StartupError as error:

@@ -27,7 +27,7 @@ import click
 import msgspec
 
 from quorate.base.errors import CallerError
-from quorate.cli.common.options import F, stack_decorators
+from quorate.cli.common.options import stack_decorators
 from quorate.cli.import_export import dsbulk_folder, dynamodb_export
 from quorate.cli.import_export.csv_escapes import ESCAPE_STYLES
 from quorate.cli.import_export.csv_header import Layout
@@ -68,7 +68,7 @@ _DATA_PIPELINE_TYPES = frozenset(("s", "n", "b", "sS", "nS", "bS", "m", "l", "bO
 _DELIMITERS_BY_NAME = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
 
 
-def layout_options(function: F) -> F:
+def layout_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options that specify a file's format. The command receives them as one `layout` argument."""
 
     @wraps(function)
@@ -132,7 +132,7 @@ def _parse_encoding(_context: click.Context, _parameter: click.Parameter, name: 
         return None
     try:
         "a".encode(name)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise click.BadParameter("unknown encoding") from None
     return codecs.lookup(name).name
 
@@ -246,7 +246,7 @@ def _is_from_data_pipeline(file: BinaryIO) -> bool:
     file.seek(0)
     try:
         row = msgspec.json.decode(file.readline(_CHUNK_BYTES), type=dict[str, dict[str, msgspec.Raw]])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return bool(row) and all(len(value) == 1 and value.keys() <= _DATA_PIPELINE_TYPES for value in row.values())
 
@@ -300,7 +300,7 @@ def _json_start(file: BinaryIO) -> bytes:
 def _is_json_object(line: bytes) -> bool:
     try:
         msgspec.json.decode(line, type=dict[str, msgspec.Raw])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

@@ -20,7 +20,7 @@ def with_all_types(text: bytes) -> bytes:
     """Return the item `text` in strict DynamoDB JSON. What is invalid stays, so that the import rejects it."""
     try:
         return _encode({name: _as_typed(value) or value for name, value in _decode_item(text).items()})
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         return text
 
 

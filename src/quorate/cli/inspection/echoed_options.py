@@ -12,7 +12,7 @@ def fetch_echoed_options(link: Link) -> TablesByOption | None:
     """Return None if the tables cannot be read."""
     try:
         return link.call(ListEchoedOptions()).tables
-    except (Unavailable, OutcomeUnknown):  # The rest of `status` shows the outage.
+    except Unavailable, OutcomeUnknown:  # The rest of `status` shows the outage.
         return None
 
 

@@ -28,7 +28,7 @@ from quorate.base.errors import CallerError, QuorateError, StartupError, Unavail
 from quorate.cli.nodes.forked_node import ForkedNode, prepare_forks
 from quorate.cli.nodes.local_cluster import NODES_MAX, PEER_PORT_OFFSET, LocalCluster, plan_cluster
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, describe_exit, send_to_child, state_of
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 from quorate.interface.calls.members import ShowTransfers
 from quorate.interface.calls.reports import ShowHints
 from quorate.interface.local_control import ORDER_TIMEOUT_S, LocalAddresses, Order, Reply
@@ -202,7 +202,7 @@ class AttachedCluster(Supervisor):
                     return
             except PermissionError:  # The cluster has a password, so its state cannot be polled.
                 return
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass
             await asyncio.sleep(_POLL_INTERVAL_S)
 
@@ -223,7 +223,7 @@ class AttachedCluster(Supervisor):
         return all(one.plan is None and one.ring_version == reports[0].ring_version for one in reports)
 
 
-async def _http_call(address: str, call: AdminCall[R]) -> R:
+async def _http_call[R](address: str, call: AdminCall[R]) -> R:
     assert call.route is not None, "the call has a route"
     return call.read_reply(await _http_get(address, call.route.path))
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 from msgspec.structs import asdict
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from quorate.base.members import Member
     from quorate.interface.reports.documents import CandidateDocument
 
-_Node = TypeVar("_Node", bound="Member | CandidateDocument")
 _HOST_NAME_FIELDS = ("name", "host", "client_address", "peer_address")
 
 
@@ -38,7 +37,9 @@ def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list
     ]
 
 
-def rows_by_host(nodes: Sequence[_Node], all_workers: bool) -> list[tuple[str, list[_Node]]]:
+def rows_by_host[Node: Member | CandidateDocument](
+    nodes: Sequence[Node], all_workers: bool
+) -> list[tuple[str, list[Node]]]:
     """Return the label and the nodes of each row of a table: a host, and below it its workers if `all_workers`."""
     rows = []
     for host, workers in by_host(nodes, lambda one: (one.name, one.host)):

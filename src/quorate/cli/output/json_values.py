@@ -42,7 +42,7 @@ def iso_time(unix_ms: int) -> str:
     """Format a Unix time as RFC 3339 in UTC, with milliseconds."""
     try:
         return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return f"{unix_ms} ms"
 
 

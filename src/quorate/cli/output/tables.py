@@ -14,7 +14,7 @@ import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 import click
 
@@ -27,14 +27,13 @@ from quorate.interface.reports.reply import document_of
 if TYPE_CHECKING:
     from rich.text import Text
 
-T = TypeVar("T")
 UNLIMITED_WIDTH = 10_000
 _STATE_STYLES = {"up": "green", "fenced": "red", "silent": "yellow", "unreachable": "red", "down": "red"}
 _STATE_STYLES |= {"running": "green", "scheduled": "green", "idle": "dim", "failing": "red"}
 _PIPE_WIDTH: ContextVar[int | None] = ContextVar("pipe_width", default=None)
 
 
-def show_document(document: T, as_json: bool, as_text: Callable[[T], None], **more: object) -> None:
+def show_document[T](document: T, as_json: bool, as_text: Callable[[T], None], **more: object) -> None:
     """Print `document` as JSON, with the fields `more`, or with `as_text`."""
     if as_json:
         show_json(document, **more)
@@ -47,7 +46,7 @@ def show_json(document: object, **more: object) -> None:
     click.echo(json.dumps(document_of(document) | document_of(more) if more else document_of(document), indent=1))
 
 
-def show_text(document: T, as_text: Callable[[T], None]) -> None:
+def show_text[T](document: T, as_text: Callable[[T], None]) -> None:
     """Call `as_text` with a printable copy of `document`. On a terminal, its host names are shortened."""
     if screen_width() is not None:
         document, ends = strip_common_domain(document)
@@ -61,7 +60,7 @@ def show_message(text: str, err: bool = False) -> None:
     click.echo(printable(text), err=err)
 
 
-def printable_document(document: T) -> T:
+def printable_document[T](document: T) -> T:
     """Return a copy of `document` in which all control characters are escaped."""
     return cast(T, map_strings(document, printable))
 

@@ -340,7 +340,7 @@ class BucketRestore:
                 if self.new_name.startswith(BUCKET_PREFIX):
                     records = without_table_ttl(records)
                 asyncio.run(loader.run(self.cluster, records, self.backup.records))
-            except (Unavailable, KeyboardInterrupt):
+            except Unavailable, KeyboardInterrupt:
                 progress = f"{loader.totals.restored} keys were restored. {self._resume_advice()}"
                 show_message("nothing was replaced" if staged else progress, err=True)
                 raise

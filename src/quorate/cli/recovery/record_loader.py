@@ -98,7 +98,7 @@ class RecordLoader:
                     for command, bucket in commands:
                         send = partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS)
                         keys = msgspec.json.decode(await self._retry_window.call(send), type=RestoredKeys)
-                        self.totals = RestoredKeys(*map(add, astuple(self.totals), astuple(keys)))
+                        self.totals = RestoredKeys(*map(add, astuple(self.totals), astuple(keys), strict=False))
                         self.displaced += keys.written_since if must_be_whole else 0
                     self.count += count
                     show(self.count + self.too_large + self.skipped)

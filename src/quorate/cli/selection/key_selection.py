@@ -155,7 +155,7 @@ def _prefix_of_items(table: Table, partition_key: bytes) -> bytes:
     name, kind = table.key_schema[0]
     try:
         value = checked_item({name: {kind: partition_key.decode()}})[name][kind]
-    except (CallerError, ValueError):
+    except CallerError, ValueError:
         raise CallerError(f"'{printable(partition_key)}' is no partition key of table '{table.name}'") from None
     return table.collection_prefix(sortable_bytes(kind, value)) + SORT_SEPARATOR
 

@@ -6,15 +6,14 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.base.errors import CallerError
 
-T = TypeVar("T")
 KEYS_PER_REQUEST: Final = 128
 
 
-def in_batches(items: Iterable[T]) -> Iterator[list[T]]:
+def in_batches[T](items: Iterable[T]) -> Iterator[list[T]]:
     remaining = iter(items)
     while batch := list(islice(remaining, KEYS_PER_REQUEST)):
         yield batch

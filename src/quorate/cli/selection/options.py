@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import wraps
 from typing import IO, Any, NamedTuple, cast
 
 import click
 
-from quorate.cli.common.options import F, stack_decorators
+from quorate.cli.common.options import stack_decorators
 
 
 class KeyOptions(NamedTuple):
@@ -37,7 +38,7 @@ _key_options = stack_decorators(
 )  # fmt: skip
 
 
-def key_options(function: F) -> F:
+def key_options[F: Callable[..., Any]](function: F) -> F:
     """Add --prefix, --key, --keys-from and --written-between. The command receives them as `wanted`."""
 
     @wraps(function)

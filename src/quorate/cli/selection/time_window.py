@@ -98,7 +98,7 @@ def _parse_time(text: str, now_s: float, may_be_yesterday: bool = True) -> float
         return float(text)
     try:
         return _parse_written_time(text, now_s, may_be_yesterday).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise click.UsageError(
             f"{text!r} is not a time. Use 2026-12-23T16:15:00Z, 16:15, Unix seconds, an age such as 90m, or now"
         ) from None

@@ -29,7 +29,7 @@ def literal_address(host: str, port: int) -> list[Address]:
     try:
         # Pass the host as bytes. As text, it would make Python import its codec for international names.
         return addresses_of(host.encode("ascii"), port, socket.AI_NUMERICHOST)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
 
 

@@ -341,7 +341,7 @@ class SocketNode(Node):
         try:
             tls = handshake.tls
             connected = self._connect(deadline_ms) if tls is None else self._connect_with_tls(deadline_ms, tls)
-        except (TimeoutError, Empty):
+        except TimeoutError, Empty:
             return AttemptFailure(FailureKind.NOT_SENT, "no connection in time")
         except (OSError, UnicodeError) as error:
             return handshake.not_connected(error)

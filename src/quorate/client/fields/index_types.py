@@ -31,7 +31,7 @@ def stored_form(kind: Any, adapter: Any, field: str) -> str:
     else:
         try:
             schema = _build_schema(adapter)
-        except (TypeError, RuntimeError):  # Some models have no schema.
+        except TypeError, RuntimeError:  # Some models have no schema.
             return "text"
         found = _types_in_schema(schema, field.split("."), schema.get("$defs", {}))
     return found.pop() if len(found) == 1 else "text"

@@ -88,7 +88,7 @@ def value_at(document: Any, spelling: Spelling) -> Any:
     for key in spelling:
         try:
             document = ABSENT if isinstance(document, str) else document[key]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return ABSENT
     return document
 

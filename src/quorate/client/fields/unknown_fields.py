@@ -113,7 +113,7 @@ def _agree_on_shared_fields(one: Any, other: Any) -> bool:
         return all(_agree_on_shared_fields(value, other[name]) for name, value in one.items() if name in other)
     if isinstance(one, list) and isinstance(other, list):
         return len(one) == len(other) and (
-            all(map(_agree_on_shared_fields, one, other))
+            all(map(_agree_on_shared_fields, one, other, strict=False))
             or all(any(_agree_on_shared_fields(item, rival) for rival in other) for item in one)
         )
     return bool(one == other)

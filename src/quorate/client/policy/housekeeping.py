@@ -16,7 +16,7 @@ import msgspec
 from quorate.base.errors import CallerError, Overloaded, PeerError, QuorateError, Unavailable
 from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
 from quorate.base.reply_codes import ReplyCode
-from quorate.client.policy.routing import NodeT, Router
+from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import read_command, ring_command, ring_of_reply
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
 from quorate.client.wire.ring_reply import Placement, databases_of_reply, groups_of_reply, reports_slow_disk
@@ -32,7 +32,7 @@ class HousekeepingSchedule:
     def __init__(self, now_ms: float) -> None:
         self._last_poll_ms = now_ms
 
-    def wait_ms(self, router: Router[NodeT], now_ms: float) -> float:
+    def wait_ms[NodeT: Node](self, router: Router[NodeT], now_ms: float) -> float:
         """Return the time until the next housekeeping is due, unless a failure makes it due earlier."""
         due = [self._last_poll_ms + RING_POLL_INTERVAL_MS, now_ms + _DECAY_CHECK_INTERVAL_MS]
         if router.ring_wanted and not router.denied_everywhere():
@@ -42,7 +42,7 @@ class HousekeepingSchedule:
             due.append(probe_ms)
         return max(RECONNECT_DELAY_MIN_MS / 2, min(due) - now_ms)
 
-    def poll_is_due(self, router: Router[NodeT], now_ms: float) -> bool:
+    def poll_is_due[NodeT: Node](self, router: Router[NodeT], now_ms: float) -> bool:
         """True if the client should ask for the ring now. In that case, the next poll is scheduled too."""
         wanted = router.ring_wanted and not router.denied_everywhere()
         interval_ms = _REFRESH_INTERVAL_MIN_MS if wanted else RING_POLL_INTERVAL_MS
@@ -53,9 +53,9 @@ class HousekeepingSchedule:
         return True
 
 
-def learn_ring(
+def learn_ring[NodeT: Node](
     router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]
-) -> Generator[tuple[NodeT, Command], Reply, None]:
+) -> Generator[tuple[NodeT, Command], Reply]:
     """Fetch and install the ring. Yields each (node, command) to send, and the caller sends back the reply.
 
     The caller must close the nodes in `to_close` afterwards, or pass them to another call to reuse their connections.
@@ -108,7 +108,7 @@ def _no_ring_error(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
     return (Unavailable if may_pass else CallerError)(f"cannot connect to the cluster: {reasons}")
 
 
-def _ring_sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:
+def _ring_sources[NodeT: Node](router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:
     """List the nodes to ask for the ring: healthy members, the gateway, other seeds, and then suspected members.
 
     Nodes that are created for seeds are added to `to_close`.
@@ -139,6 +139,6 @@ def placement_of_buckets(reply: Reply) -> dict[bytes, Placement]:
     requests."""
     try:
         rows = msgspec.json.decode(reply, type=dict[str, Placement])
-    except (TypeError, msgspec.DecodeError):
+    except TypeError, msgspec.DecodeError:
         return {}
     return {name.encode(): one for name, one in rows.items() if 1 <= one.n <= REPLICAS_MAX}

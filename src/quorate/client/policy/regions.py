@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -36,7 +36,6 @@ class Measured(Protocol):
     def estimate_distance(self, distance_ms: float) -> None: ...
 
 
-NodeT = TypeVar("NodeT", bound=Measured)
 _NODES_MEASURED_PER_REGION: Final = 2
 _SWITCH_DISTANCE_RATIO: Final = 0.5
 """A client switches to another region only if its distance is below this fraction of the current region's."""
@@ -50,7 +49,7 @@ _REGION_BITS_SHIFT: Final = 8
 _PIN_SHIFT: Final = 16
 
 
-class Regions(Generic[NodeT]):
+class Regions[NodeT: Measured]:
     """The regions of the ring, their distances, and the one that the client uses."""
 
     def __init__(self, wanted: str | None = None) -> None:

@@ -27,7 +27,7 @@ The policy:
 
 from __future__ import annotations
 
-from typing import Final, Generic
+from typing import Final
 
 from quorate.base.errors import (
     BucketFull,
@@ -42,7 +42,7 @@ from quorate.base.errors import (
 )
 from quorate.base.limits import ATTEMPTS_PER_ROUND_MAX, RETRY_TOKENS_MAX, RETRY_TOKENS_PER_CALL, RETRY_TOKENS_PER_S
 from quorate.client.policy.pauses import Pauses
-from quorate.client.policy.routing import NodeT, Router
+from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import (
     LARGE_BYTES,
     MAY_BE_DONE,
@@ -102,7 +102,7 @@ class RetryBudget:
         self._tokens += tokens
 
 
-class Operation(Generic[NodeT]):
+class Operation[NodeT: Node]:
     """The retry state of one call, from its first attempt to its outcome."""
 
     __slots__ = (

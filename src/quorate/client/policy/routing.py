@@ -30,7 +30,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from math import inf
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
@@ -170,12 +170,11 @@ class Node:
         self.suspected = False
 
 
-NodeT = TypeVar("NodeT", bound=Node)
 Groups = Mapping[frozenset[int], tuple[int, ...]]
 """Maps each replica group to its members, leader first."""
 
 
-class _RoutingTables(Generic[NodeT]):
+class _RoutingTables[NodeT: Node]:
     """The routing tables for one ring. They are replaced as a whole, so threads never see a mix of two rings."""
 
     def __init__(
@@ -227,7 +226,7 @@ class _RoutingTables(Generic[NodeT]):
         return found
 
 
-class Router(Generic[NodeT]):
+class Router[NodeT: Node]:
     """Holds the ring and the nodes' measurements, and chooses the node for each attempt."""
 
     def __init__(

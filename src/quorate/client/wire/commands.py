@@ -290,7 +290,7 @@ def page_of_reply(reply: list[Any]) -> tuple[list[str], str]:
     try:
         cursor, keys, *_ = reply
         return [key_text(key) for key in keys], "" if cursor is None else cursor.decode("ascii")
-    except (TypeError, ValueError, AttributeError):
+    except TypeError, ValueError, AttributeError:
         raise PeerError("the node's reply to KV.KEYS does not have the form [cursor, [key …]]") from None
 
 
@@ -306,7 +306,7 @@ def range_of_reply(reply: list[Any], codec: Codec | None) -> tuple[list[tuple[st
         cursor, entries, *_ = reply
         found = [entry_of(split_name(name)[1], got, codec) for name, got, *_ in entries]
         return found, cursor.decode("ascii")
-    except (TypeError, ValueError, AttributeError):
+    except TypeError, ValueError, AttributeError:
         raise PeerError("the node's reply to KV.RANGE does not have the form [cursor, [[name, value] …]]") from None
 
 

@@ -39,7 +39,7 @@ def converted_record(body: bytes) -> bytes | None:
                 clock[alias_of(actor, counter)] = counter
         converted = encode_record(Record(clock, sorted(siblings, key=lambda sibling: sibling.dot)))
         decode_record(converted)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return converted
 
@@ -51,7 +51,7 @@ def converted_hint(stored_key: bytes, stored: bytes) -> Hint | None:
         return None
     try:
         _, flags, _, old_body = _decode_hint(encoded)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     body = converted_record(old_body)
     return None if body is None else Hint(flags, 0, body)

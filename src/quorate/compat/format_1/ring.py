@@ -34,7 +34,7 @@ def is_format_1(value: RingValue) -> bool:
     """True for a ring of format 1, which is recognised by its field `defaults`."""
     try:
         return "defaults" in msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -45,7 +45,7 @@ def is_imported_value(key: Key, value: bytes, content_type: bytes, expires: bool
         return _is_json(value)
     try:
         document = msgspec.json.decode(value, type=Table) if key[1] == DESCRIPTION_KEY else _decode_item(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return bool(document) and not expires
 
@@ -53,7 +53,7 @@ def is_imported_value(key: Key, value: bytes, content_type: bytes, expires: bool
 def _is_json(value: bytes) -> bool:
     try:
         msgspec.json.decode(value, type=msgspec.Raw)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

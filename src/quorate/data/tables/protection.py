@@ -89,5 +89,5 @@ async def _read_table_in(session: Session, bucket: bytes) -> Table | None:
 def _decode_table(found: GetResult) -> Table | None:
     try:
         return TABLE_DECODER.decode(found.siblings[-1].value)
-    except (IndexError, ValueError, RecursionError):
+    except IndexError, ValueError, RecursionError:
         return None  # A value that is not a table description must not prevent deleting the bucket.

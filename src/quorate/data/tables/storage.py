@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -21,8 +21,6 @@ from quorate.data.transactions.runner import atomically
 from quorate.dynamo.requests import GetResult
 from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.requests import PutRequest
-
-T = TypeVar("T")
 
 ITEM_DECODER: Final = msgspec.json.Decoder(Item)
 TABLE_DECODER: Final = msgspec.json.Decoder(Table)
@@ -71,17 +69,17 @@ def estimate_json_size(text: bytes) -> Divided[JsonSize]:
     )
 
 
-def decoded(found: GetResult, decoder: msgspec.json.Decoder[T]) -> T | None:
+def decoded[T](found: GetResult, decoder: msgspec.json.Decoder[T]) -> T | None:
     """Decode the JSON document in `found`, or return None if the key is absent. Raises `Failed` if it is invalid."""
     if not found.found:
         return None
     try:
         return decoder.decode(found.siblings[-1].value)
-    except (IndexError, ValueError, RecursionError):
+    except IndexError, ValueError, RecursionError:
         raise Failed(_NON_TABLE_KEY_IN_BUCKET) from None
 
 
-async def load(session: Session, key: Key, decoder: msgspec.json.Decoder[T]) -> T | None:
+async def load[T](session: Session, key: Key, decoder: msgspec.json.Decoder[T]) -> T | None:
     """Read and decode the JSON document at `key`, or return None if the key is absent."""
     found = await session.get(key)
     if json_bytes(found) > LONG_JSON_BYTES:
@@ -143,7 +141,7 @@ def privileged_session(session: Session) -> Session:
     return forked
 
 
-async def transact(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
+async def transact[T](session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
     """Run `body` as a transaction. Unlike `atomically`, this passes a `TableError` on to the caller unchanged. The body
     may raise one only before its first write."""
 

@@ -123,7 +123,8 @@ def _canonicalise_in_steps(given: Any, depth: int, bytes_max: int) -> Divided[tu
     kind, content = _split_type_and_content(given)
     if kind in ("L", "M") and depth <= NESTING_MAX:
         value, size = {kind: content}, 3 + len(content)
-        for count, place in enumerate(range(len(content)) if kind == "L" else content):
+        places: Iterable[Any] = range(len(content)) if kind == "L" else content
+        for count, place in enumerate(places):
             if size > bytes_max:
                 break
             if kind == "M":

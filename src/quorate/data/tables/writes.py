@@ -404,7 +404,7 @@ class _Transaction:
                 if size > limits.TRANSACTION_BYTES_MAX:
                     raise invalid(TRANSACTION_TOO_LARGE)
         if any(errors):
-            self._looks_done = all(map(_is_already_applied, self._writes, olds))
+            self._looks_done = all(map(_is_already_applied, self._writes, olds, strict=False))
             raise TransactionCancelled(errors)
         return results
 

@@ -7,7 +7,7 @@ leader declines. `outbox` sends transactions here.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
@@ -25,10 +25,6 @@ from quorate.values.collections.open_value import OpenValue
 from quorate.values.pages.page_set import PageSet
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import LeaderKeys
-
-T = TypeVar("T")
-S = TypeVar("S")
-A = TypeVar("A")
 
 
 class _LeaderReads(Mapping[Key, GetResult]):
@@ -86,7 +82,7 @@ class LeaderWorkspace(Workspace):
         self.missing_listings.clear()
         self.missing_pages.clear()
 
-    def outcome(self, run: Callable[[S, A], Operation[T]], session: S, argument: A) -> T | Failure:
+    def outcome[S, A, T](self, run: Callable[[S, A], Operation[T]], session: S, argument: A) -> T | Failure:
         """Run an operation, and return its result. If it fails, undo its writes, and return the failure."""
         savepoint = self._keys.savepoint()
         effects_before = len(self.after_commit)
@@ -98,7 +94,7 @@ class LeaderWorkspace(Workspace):
             failure = error.failure
         except CallerError as error:
             failure = failure_of(error)
-        except (StorageError, WouldWait):  # Only the client's node can pause, or wait for a missing page.
+        except StorageError, WouldWait:  # Only the client's node can pause, or wait for a missing page.
             failure = self._keys.decline()
         self._keys.roll_back(savepoint)
         del self.after_commit[effects_before:]

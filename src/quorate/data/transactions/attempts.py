@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,8 +31,6 @@ from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import LockedWrite
 from quorate.values.transactions.protocol import CommitRequest, CommitResult, primary_of
-
-T = TypeVar("T", bound=PutResult | CommitResult)
 
 CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing these keys", [], 10)
 _ATTEMPTS_MIN: Final = 3
@@ -297,7 +295,7 @@ class Attempts:
         result = await self._await_commit_outcome(commit, labelled, close)
         return result if isinstance(result, CommitResult) else CommitResult(result.done)
 
-    async def _await_commit_outcome(
+    async def _await_commit_outcome[T: PutResult | CommitResult](
         self, commit: Operation[T], labelled: PutRequest, close: Callable[[], None]
     ) -> T | PutResult:
         """Await `commit`. If its outcome is unknown, ask the replicas for its stored reply, for up to `resolve_ms`."""

@@ -7,15 +7,13 @@ key, a script with a thousand undeclared keys would need a thousand runs.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetResult
 from quorate.values.plain.results import got
-
-S = TypeVar("S", bound=Session)
 
 _GUESSES_GROWTH_FACTOR: Final = 16
 _ABSENT_KEY_RESULT: Final = got(None, 0, 0)
@@ -38,7 +36,7 @@ class Lookahead:
         self._scratch_workspace: Workspace | None = None
         self.has_missed_key = False
 
-    def session_for(self, session: S, keys: Sequence[Key]) -> S | None:
+    def session_for[S: Session](self, session: S, keys: Sequence[Key]) -> S | None:
         """Return the session for a command on these keys, or None if the command must fail and wait for the next
         run."""
         workspace = self._workspace

@@ -15,7 +15,7 @@ its outcome is unknown.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -40,7 +40,6 @@ from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.elements.changes import DELETE, IF_UNCHANGED
 from quorate.values.requests import PutRequest
 
-T = TypeVar("T")
 OnKeyRead = Callable[[Key, GetResult], None]
 """A callback that receives each key with its value."""
 
@@ -295,7 +294,7 @@ def _fits_a_commit(session: Session, keys: Sequence[Key]) -> bool:
     return all(session.store.bucket_properties(bucket, True).uses_consensus for bucket in dict(keys))
 
 
-async def _retry_until_done(
+async def _retry_until_done[T](
     session: Session, keys: Sequence[Key], need: Need, attempt: Callable[[Session, Attempts], Operation[T | None]]
 ) -> T:
     """Repeat `attempt` until it returns a result. An attempt returns None if it has lost a race."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -26,9 +26,6 @@ from quorate.values.elements.elements import COUNTER
 from quorate.values.plain.results import got
 from quorate.values.requests import PutRequest
 
-T = TypeVar("T")
-S = TypeVar("S", bound=Session)
-
 _HOLD_MS_MIN: Final = 50
 _ABSENT: Final = got(None, 0, 0)
 _NO_CHANGES: Final = (Change(REQUIRE_TYPE, COUNTER),)
@@ -45,7 +42,9 @@ class Access(Enum):
     UPDATE = auto()
 
 
-async def atomically_on_key(session: S, key: Key, body: Callable[[S], Operation[T]], access: Access) -> T:
+async def atomically_on_key[S: Session, T](
+    session: S, key: Key, body: Callable[[S], Operation[T]], access: Access
+) -> T:
     """Run `body`, which may use only `key`. It may run several times. If it raises, its writes are undone."""
 
     def start(reply: Callable[[T | Failure], None]) -> None:

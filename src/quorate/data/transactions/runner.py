@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import partial, wraps
-from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, NamedTuple
 
 from quorate.base import limits, steps
 from quorate.base.admission.limit import ABANDONED
@@ -30,10 +30,6 @@ from quorate.dynamo.versions.record import Context
 from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import CommitResult
-
-T = TypeVar("T")
-S = TypeVar("S", bound=Session)
-P = ParamSpec("P")
 
 _READS_PER_STEP: Final = 256
 _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
@@ -61,7 +57,7 @@ async def watch(session: Session, keys: Sequence[Key]) -> dict[Key, Context]:
     return {key: found.context for key, found in zip(keys, await for_each(session, keys, session.get), strict=True)}
 
 
-async def atomically(
+async def atomically[S: Session, T](
     session: S, keys: Iterable[Key], body: Callable[[S], Operation[T]], watched: Mapping[Key, Context] | None = None
 ) -> T:
     """Run `body` as a transaction on keys of `conflicts=none` buckets.
@@ -86,7 +82,9 @@ async def atomically(
     return outcome
 
 
-async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
+async def atomically_if_possible[T](
+    session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]
+) -> T:
     """Run `body` as a transaction. If a key is in an always-writable bucket, run it without isolation instead."""
     if session.workspace is not None and len(keys) == 1:
         return await body(session)
@@ -97,7 +95,7 @@ async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Ca
     return await body(session)
 
 
-def read_modify_write(
+def read_modify_write[**P, T](
     operation: Callable[Concatenate[Session, Key, P], Operation[T]],
 ) -> Callable[Concatenate[Session, Key, P], Operation[T]]:
     """Decorates an operation on one key, to run it with `atomically_if_possible`."""

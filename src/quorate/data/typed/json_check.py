@@ -30,7 +30,7 @@ def json_error(value: bytes, content_type: str) -> str:
         _skip_document(value)
         if not value.isascii():
             value.decode()
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         # The fast check also refuses some documents that clients can read, such as one with a lone surrogate.
         try:
             json.loads(value, parse_constant=_refuse_constant)

@@ -212,7 +212,7 @@ def _decode_registers(document: Any) -> bytes:
     """Decode the registers of a HyperLogLog. Decompression stops just beyond their valid size."""
     try:
         registers = zlib.decompressobj().decompress(b64decode(document["registers"], validate=True), REGISTER_COUNT + 1)
-    except (TypeError, KeyError, ValueError, zlib.error):
+    except TypeError, KeyError, ValueError, zlib.error:
         registers = b""
     if len(registers) != REGISTER_COUNT or max(registers) > REGISTER_MAX:
         raise CallerError('a HyperLogLog must be {"registers": "…"}, exactly as it was read')
@@ -234,7 +234,7 @@ def _bytes(value: object) -> bytes:
 def _parse_score(value: object) -> float:
     try:
         score = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         score = None
     if score is None or isnan(score):
         raise CallerError(f"a score must be a number; got {json.dumps(value)[:32]}")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
 from itertools import chain
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import COMMAND_BYTES_MAX
@@ -20,7 +20,6 @@ from quorate.storage.element_types import Elements
 from quorate.values.collections.members import Members
 from quorate.values.pages import layout
 
-V = TypeVar("V")
 ReadEarlier = Mapping[Key, list[Elements]]
 """Maps each key that has been read already to its members, in chunks."""
 NONE_READ: Final[ReadEarlier] = {}
@@ -39,7 +38,7 @@ class Operator(Enum):
     DIFFERENCE = auto()
 
 
-class _Accumulator(Generic[V]):
+class _Accumulator[V]:
     """Accumulates the result, one key after another. `place` is the index of the current key."""
 
     def __init__(
@@ -70,7 +69,7 @@ class _Accumulator(Generic[V]):
                 result.pop(name, None)
 
 
-async def combine_keys(
+async def combine_keys[V](
     session: Session,
     keys: Sequence[Key],
     kinds: bytes,
@@ -187,7 +186,7 @@ async def _read_in_chunks(session: Session, keys: Sequence[Key], results: Sequen
     return parts
 
 
-class InPlaceCombination(Generic[V]):
+class InPlaceCombination[V]:
     """A union, intersection or difference that is stored into one of its source `keys` (see `in_place`). `V` is the
     type of a member's value."""
 
@@ -246,7 +245,7 @@ class InPlaceCombination(Generic[V]):
         return await self.combine_all(await _read_in_chunks(self.session, [self.target], [found]))
 
 
-async def _drain_in_steps(
+async def _drain_in_steps[V](
     session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]
 ) -> None:
     """Empty `held`, starting with its last item, and pass the items to `take` in chunks."""

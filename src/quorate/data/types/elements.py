@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice, repeat
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
@@ -37,8 +37,6 @@ from quorate.values.elements.changes import ADD, ADDED, ALWAYS, ASSIGN, DELETE, 
 from quorate.values.elements.elements import COUNTER, EXPIRY, LIST, STREAM, value_of, values
 from quorate.values.pages import layout
 from quorate.values.requests import PutRequest
-
-T = TypeVar("T")
 
 WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the wrong kind of value")
 TOO_LARGE: Final = f"these collections hold more than {COMMAND_BYTES_MAX} bytes; use fewer keys"
@@ -74,7 +72,7 @@ def members_at_leader(session: Session, key: Key, kinds: bytes, by_name: bool = 
     return members if by_name or not isinstance(members, EditedPages) or opened.kind in (LIST, STREAM) else None
 
 
-def look(
+def look[T](
     session: Session, key: Key, kinds: bytes, reader: Callable[[Members], T], before_write: bool = False
 ) -> Operation[T]:
     """Read a collection, and apply `reader` to it. Only the pages that `reader` touches are loaded.
@@ -87,7 +85,7 @@ def look(
     return _get_and_look(session, key, kinds, reader, before_write)
 
 
-async def _get_and_look(
+async def _get_and_look[T](
     session: Session, key: Key, kinds: bytes, reader: Callable[[Members], T], before_write: bool
 ) -> T:
     found = await (session.get_before_write(key) if before_write else session.get(key))
@@ -114,12 +112,12 @@ async def _get_members(session: Session, key: Key, kinds: bytes, before_write: b
     return paged_reads.members_in(session, key, found)
 
 
-def read(session: Session, key: Key, kind: bytes, convert: Callable[[Elements], Iterable[T]]) -> Operation[list[T]]:
+def read[T](session: Session, key: Key, kind: bytes, convert: Callable[[Elements], Iterable[T]]) -> Operation[list[T]]:
     """Read a whole collection, and pass it through `convert` in chunks. Prefer `look` if a part is enough."""
     return chain(open_members(session, key, kind), partial(_convert_members, session, convert))
 
 
-def _convert_members(
+def _convert_members[T](
     session: Session, convert: Callable[[Elements], Iterable[T]], members: Members
 ) -> Operation[list[T]]:
     if not isinstance(members, PagedMembers):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, SHORT_NAME_BYTES_MAX
 from quorate.data import slices
@@ -19,8 +19,6 @@ from quorate.values.elements.elements import HASH, value_of, values
 from quorate.values.expiry import fields as ttls
 from quorate.values.requests import PutRequest
 
-T = TypeVar("T")
-
 
 class Field(NamedTuple):
     value: bytes
@@ -28,7 +26,7 @@ class Field(NamedTuple):
 
 
 Fields = dict[bytes, Field]
-Editor = Callable[[Fields, int], Iterator[T]]
+type Editor[T] = Callable[[Fields, int], Iterator[T]]
 """A callback that receives the fields and the Unix time in milliseconds. It edits the fields in place, and yields one
 result for each requested name."""
 
@@ -53,7 +51,7 @@ async def get_with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> F
     return found
 
 
-async def edit(
+async def edit[T](
     session: Session, key: Key, names: Sequence[bytes], editor: Editor[T], feature: str = FIELD_TTLS_NEED
 ) -> list[T]:
     """Atomically read the fields `names`, let `editor` change them, and store the changes. Returns what `editor`

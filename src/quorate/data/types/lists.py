@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count as count_from
 from operator import itemgetter
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import CHANGES_MAX, ELEMENTS_MAX
@@ -32,7 +32,6 @@ from quorate.values.elements.changes import ASSIGN, REMOVE, Change
 from quorate.values.elements.elements import LIST, LIST_MIDDLE, values
 from quorate.values.requests import PutRequest
 
-T = TypeVar("T")
 LISTS_ERROR_PREFIX: Final = "lists need"
 
 _POSITIONS_PER_MS: Final = 1 << 16
@@ -247,7 +246,7 @@ def require_list_support(session: Session, keys: Sequence[Key]) -> None:
     require_no_conflicts(session.store, keys, LISTS_ERROR_PREFIX)
 
 
-def _read_list_with(session: Session, key: Key, reader: Callable[[Members], T]) -> Operation[T]:
+def _read_list_with[T](session: Session, key: Key, reader: Callable[[Members], T]) -> Operation[T]:
     if not session.at_leader:
         require_list_support(session, [key])
     return elements.look(session, key, LIST, reader)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import ELEMENTS_MAX
@@ -23,18 +23,17 @@ from quorate.dynamo.requests import Outcome
 from quorate.values.collections.members import Members
 from quorate.values.elements.changes import POP, REMOVE, Change
 
-T = TypeVar("T")
-Choose = Callable[[Members, Set[bytes]], dict[bytes, T]]
+type Choose[T] = Callable[[Members, Set[bytes]], dict[bytes, T]]
 """A callback that chooses the members to pop, skipping the names in its second argument. It returns a map from each
 chosen name to the result for the client."""
-Rescore = Callable[[T, bytes], T]
+type Rescore[T] = Callable[[T, bytes], T]
 """Updates a result with the score that its member had at removal, which may have changed since the read."""
 
 ATTEMPTS_MAX: Final = 100
 _POPPED_BY_OTHERS: Final = Failure("overloaded", "other clients popped the chosen members first; try again", [], 10)
 
 
-async def take(
+async def take[T](
     session: Session, key: Key, kind: bytes, chooser: Callable[[Session], Choose[T]], rescore: Rescore[T] | None = None
 ) -> list[T]:
     """Choose and remove members, and retry if other clients took them first. `chooser` is called for each attempt."""
@@ -57,7 +56,7 @@ async def take(
     return await atomically_if_possible(session, [key], attempts)
 
 
-async def take_many(
+async def take_many[T](
     session: Session,
     key: Key,
     count: int,
@@ -83,7 +82,7 @@ async def take_many(
     return await atomically_if_possible(session, [key], attempts)
 
 
-def _collect_pop_results(
+def _collect_pop_results[T](
     chosen: dict[bytes, T], rescore: Rescore[T] | None, removed: Iterable[tuple[bytes, Outcome]]
 ) -> list[T]:
     return [

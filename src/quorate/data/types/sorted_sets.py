@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence, Set, Sized
 from math import inf, isclose, nextafter
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import CHANGES_MAX, CHANGES_PER_STEP_MAX, ELEMENTS_MAX
@@ -50,10 +50,8 @@ from quorate.values.elements.elements import (
 from quorate.values.elements.rescoring import Aggregate, total
 from quorate.values.pages.layout import SCORE_BYTES
 
-T = TypeVar("T")
 
-
-async def read_sorted_set(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
+async def read_sorted_set[T](session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
     """Read a sorted set, and apply `reader` to it. `reader` may run several times."""
     return await elements.look(session, key, SORTED_SET, lambda found: reader(as_sorted_set(found)))
 

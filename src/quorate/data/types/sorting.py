@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import isnan, nan
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -21,8 +21,6 @@ from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, hashes, lists, sorted_sets, strings
 from quorate.values.elements.elements import LIST, SET, SORTED_SET, values
-
-T = TypeVar("T")
 
 _LOOKUPS_PER_STEP: Final = 256
 _LACKS_KEYS: Final = Failure("unavailable", "the transaction needs keys that are not loaded yet, and will run again")
@@ -62,7 +60,7 @@ async def store(session: Session, target: Key, source: Key, how: SortOptions) ->
     )
 
 
-async def _run_isolated(
+async def _run_isolated[T](
     session: Session, keys: list[Key], how: SortOptions, body: Callable[[Session], Operation[T]]
 ) -> T:
     """Run `body` as a transaction if the keys and the patterns are all in `conflicts=none` buckets."""

@@ -11,10 +11,7 @@ and no coroutine is created. On another node, `count_members` returns a coroutin
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, TypeVar
-
-T = TypeVar("T")
-U = TypeVar("U")
+from typing import Any
 
 
 class Done:
@@ -30,28 +27,30 @@ class Done:
         return self.value
 
 
-def done(value: T) -> Coroutine[Any, Any, T]:
+def done[T](value: T) -> Coroutine[Any, Any, T]:
     operation: Any = Done(value)
     return operation  # type: ignore[no-any-return]
 
 
-def then(operation: Coroutine[Any, Any, T], convert: Callable[[T], U]) -> Coroutine[Any, Any, U]:
+def then[T, U](operation: Coroutine[Any, Any, T], convert: Callable[[T], U]) -> Coroutine[Any, Any, U]:
     """Return an operation whose result is `convert` of this one's."""
     first: object = operation
     return done(convert(first.value)) if isinstance(first, Done) else _convert_later(operation, convert)
 
 
-def chain(operation: Coroutine[Any, Any, T], begin: Callable[[T], Coroutine[Any, Any, U]]) -> Coroutine[Any, Any, U]:
+def chain[T, U](
+    operation: Coroutine[Any, Any, T], begin: Callable[[T], Coroutine[Any, Any, U]]
+) -> Coroutine[Any, Any, U]:
     """Like `then`, for a second step that is an operation itself."""
     first: object = operation
     return begin(first.value) if isinstance(first, Done) else _begin_later(operation, begin)
 
 
-async def _convert_later(operation: Coroutine[Any, Any, T], convert: Callable[[T], U]) -> U:
+async def _convert_later[T, U](operation: Coroutine[Any, Any, T], convert: Callable[[T], U]) -> U:
     return convert(await operation)
 
 
-async def _begin_later(operation: Coroutine[Any, Any, T], begin: Callable[[T], Coroutine[Any, Any, U]]) -> U:
+async def _begin_later[T, U](operation: Coroutine[Any, Any, T], begin: Callable[[T], Coroutine[Any, Any, U]]) -> U:
     second = begin(await operation)
     ended: object = second
     result: U = ended.value if isinstance(ended, Done) else await second

@@ -172,7 +172,7 @@ def decode_state(encoded: bytes) -> MemberState | None:
         return None
     try:
         return _decode_state(encoded)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

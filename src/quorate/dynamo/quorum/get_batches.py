@@ -131,7 +131,7 @@ class GetBatches:
             if len(stored[2]) > BATCHED_RECORD_BYTES_MAX or awaits_sync(self._parts, get.job.key):
                 return False
             record = self._parts.storage.values.decode(get.job.key, stored[2])
-        except (StorageError, msgspec.DecodeError):
+        except StorageError, msgspec.DecodeError:
             return False
         get.digest = stored[0]
         get.body = stored[2]

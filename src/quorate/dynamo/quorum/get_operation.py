@@ -185,7 +185,7 @@ class GetOperation:
                 pending = sync_of_hints(self.parts, self.placement.write_replicas, key)
                 return self._count_when_synced(pending, digest, body)
             stored = storage.records.read_written(key)
-        except (DamagedRecord, StorageError):
+        except DamagedRecord, StorageError:
             return self.tally.on_failed(own)
         if stored is None:
             return self._on_own_record(own, ABSENT_DIGEST, b"")

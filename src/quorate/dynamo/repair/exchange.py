@@ -24,7 +24,7 @@ from collections.abc import Callable, Collection, Container, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -97,8 +97,6 @@ _STALE_PAUSE_MS: Final = 50.0
 """The wait for the newer ring that a peer sends with its refusal."""
 _ENCODED_DIGEST_BYTES: Final = 9
 """The size of an encoded digest."""
-
-Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKeysReply)
 
 
 @dataclass(slots=True)
@@ -592,7 +590,9 @@ class Exchange:
             return answer(self._parts.peers, self.peer, request, timeout_ms)
         return self._parts.bulk.ask(self.peer, request, Lane.REPAIR, timeout_ms)
 
-    async def _ask_peer(self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object) -> Reply:
+    async def _ask_peer[Reply: (TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKeysReply)](
+        self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object
+    ) -> Reply:
         """The peer's successful reply to a request. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""
         self._check_still_valid()
         reply = await self._send_request(kind, *fields)

@@ -104,14 +104,14 @@ class Forest:
 
     def subtract(self, partition: int, part: HashTree) -> None:
         """Take the records of `part` out of a partition's tree."""
-        self.set_leaves(partition, list(map(xor, self.leaves(partition), part.leaves)))
+        self.set_leaves(partition, list(map(xor, self.leaves(partition), part.leaves, strict=False)))
 
     def absorb(self, other: Forest) -> None:
         """Add the records of `other` to these trees. The two forests must have no key in common."""
         for partition in other.occupied_partitions():
             theirs = other.leaves(partition)
             if not self.empty(partition):
-                theirs = list(map(xor, theirs, self.leaves(partition)))
+                theirs = list(map(xor, theirs, self.leaves(partition), strict=False))
             self.set_leaves(partition, theirs)
 
     def empty(self, partition: int) -> bool:

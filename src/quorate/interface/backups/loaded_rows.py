@@ -6,7 +6,7 @@ a row in a later request replaces an earlier row with the same key, in whatever 
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -30,7 +30,6 @@ LoadedRow = tuple[bytes, bytes, bytes, Count | None]
 CheckedRow = tuple[bytes, Hash]
 """A row to verify: its key, and the XXH3 hash of its value."""
 
-T = TypeVar("T")
 
 LOADED_ROWS_DECODER: Final = msgspec.msgpack.Decoder[list[LoadedRow]](
     Annotated[list[LoadedRow], Meta(max_length=BLOCK_RECORDS_MAX)]
@@ -40,7 +39,7 @@ CHECKED_ROWS_DECODER: Final = msgspec.msgpack.Decoder[list[CheckedRow]](
 )
 
 
-def decode_rows(decoder: msgspec.msgpack.Decoder[T], packed: bytes) -> T:
+def decode_rows[T](decoder: msgspec.msgpack.Decoder[T], packed: bytes) -> T:
     """Decode the rows of a request. Raises `CallerError` if they are malformed."""
     try:
         return decoder.decode(packed)

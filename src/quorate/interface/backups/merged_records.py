@@ -42,7 +42,7 @@ def merged_records(
             if first is None or heads.count(first) < len(heads) or (ahead and ahead[0][0] <= first[0]):
                 for number, head in zip(current, heads, strict=True):
                     if head is not None:
-                        heapq.heappush(ahead, (*head, number))
+                        heapq.heappush(ahead, (head[0], head[1], number))
                 break
             yield first
         if not ahead:

@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from quorate.base.errors import CallerError
 from quorate.interface.backups.backups import KEPT_BACKUPS_MAX, PAUSE_STAGES
 from quorate.interface.calls.arguments import Argument, integer, one_of
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 from quorate.interface.calls.need import Need
 from quorate.interface.reports.node_report import HistoryReport
 from quorate.interface.reports.reply import Admin
@@ -47,7 +47,7 @@ KeyId = Annotated[str, Argument(lambda word: _parse_digits(word).hex())]
 WrappedKey = Annotated[bytes | None, Argument(_parse_digits, lambda key: key.hex().encode())]
 
 
-class _BackupCall(AdminCall[R]):
+class _BackupCall[R](AdminCall[R]):
     is_repeatable = may_be_relayed = True
     unserved = "this node keeps its data in memory, so it has no files to back up; use `quorate export`"
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from typing import Any, ClassVar, Generic, NamedTuple, Self, TypeVar, cast, get_args, get_type_hints
+from typing import Any, ClassVar, NamedTuple, Self, cast, get_args, get_type_hints
 
 import msgspec
 
@@ -23,8 +23,7 @@ from quorate.interface.calls.need import Need
 from quorate.interface.calls.syntax import Syntax, Words
 from quorate.interface.reports.reply import read_reply
 
-R = TypeVar("R")
-Reply = Callable[[R | Failure], None]
+type Reply[R] = Callable[[R | Failure], None]
 
 
 class HttpRoute(NamedTuple):
@@ -40,7 +39,7 @@ class Handler(NamedTuple):
     run: Callable[[Any, Reply[Any]], None]
 
 
-class AdminCall(msgspec.Struct, Generic[R]):
+class AdminCall[R](msgspec.Struct):
     """The first line of a subclass's docstring is its summary in COMMAND DOCS and in OpenAPI."""
 
     syntax: ClassVar[str] = ""

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any, Self, TypeVar, cast, get_args, get_origin
+from typing import Any, Self, cast, get_args, get_origin
 
 import msgspec
-
-T = TypeVar("T")
 
 
 class Admin(msgspec.Struct, frozen=True, dict=True):
@@ -25,7 +23,7 @@ class Admin(msgspec.Struct, frozen=True, dict=True):
         return copy
 
 
-def read_reply(kind: type[T], document: Any) -> T:
+def read_reply[T](kind: type[T], document: Any) -> T:
     """Convert decoded JSON to the type `kind`. Raises `msgspec.ValidationError`."""
     if get_origin(kind) is dict and isinstance(document, dict):
         return cast(T, {name: read_reply(get_args(kind)[1], one) for name, one in document.items()})

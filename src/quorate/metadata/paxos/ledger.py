@@ -10,14 +10,11 @@ is never replaced by an older one. While the ring stays the same, the promised b
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Generic, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from quorate.metadata.paxos.protocol import NO_BALLOT, Accepted, Ballot, RingValue
-
-T = TypeVar("T")
 
 
 class Memory(IntEnum):
@@ -92,16 +89,16 @@ class Ledger:
             self.now = state
             self.serial += 1
 
-    def hold(self, reply: T) -> HeldReply[T]:
+    def hold[T](self, reply: T) -> HeldReply[T]:
         """Wrap a `reply` that may be sent only when the current state is durable."""
         return HeldReply(self, reply, self.serial)
 
-    def free(self, reply: T) -> HeldReply[T]:
+    def free[T](self, reply: T) -> HeldReply[T]:
         """Wrap a `reply` that may be sent without a sync, because it promises nothing that a crash could undo."""
         return HeldReply(self, reply, 0)
 
 
-class HeldReply(Generic[T]):
+class HeldReply[T]:
     """A reply that may be sent only once the state that it reports is on disk.
 
     Call `state_to_sync`, sync the state that it returns, and then get the reply from `saved`.

@@ -12,11 +12,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Mapping, Sequence
 from itertools import combinations
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from quorate.base.members import Member
 
-Item = TypeVar("Item", bound=Hashable)
 Group = frozenset[int]
 """The replicas of one partition, in all regions."""
 _Holder = int | tuple[str, str]
@@ -28,7 +27,7 @@ _HOST_PRIORITY: Final = 4
 _SWEEPS_MAX: Final = 16
 
 
-class ByteBalance(Generic[Item]):
+class ByteBalance[Item: Hashable]:
     """Improves `groups`, which maps each item to its replicas."""
 
     def __init__(self, members: Sequence[Member], sizes: Mapping[Item, int], groups: Mapping[Item, Group]) -> None:

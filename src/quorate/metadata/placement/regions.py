@@ -19,7 +19,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from itertools import zip_longest
-from typing import TypeVar
 
 import msgspec
 
@@ -31,8 +30,6 @@ from quorate.dynamo.ring.preference import PreferenceList, PreferenceLists
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import ALL, TOGETHER
 from quorate.dynamo.ring.transition import Side, StagedRing
-
-RingT = TypeVar("RingT", bound=Ring | Side)
 
 
 def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
@@ -68,7 +65,7 @@ def region_of(ring: Ring, number: int) -> str:
     return regions_of(ring)[0] if found is None else found
 
 
-def in_region(ring: RingT, region: str) -> RingT:
+def in_region[RingT: Ring | Side](ring: RingT, region: str) -> RingT:
     """Return `ring` reduced to the members and owners of one region."""
     if not ring.further:
         return ring

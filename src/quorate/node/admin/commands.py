@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.steps import run
 from quorate.interface.calls import access, maintenance, members, reports
 from quorate.interface.calls.buckets import CancelEpoch, PruneEpoch, StageEpoch, SwapEpochs
-from quorate.interface.calls.call import AdminCall, Handler, R
+from quorate.interface.calls.call import AdminCall, Handler
 from quorate.interface.calls.restores import BeginRestore, HoldWrites, NoteRestoreProgress, RestoredKeys
 from quorate.interface.merged_backups import Source
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
@@ -133,7 +133,7 @@ class AdminCommands:
         """The server adds the handlers that need a real process, such as those of backups."""
         self._handlers.update(handlers)
 
-    def call(self, call: AdminCall[R], reply: Reply[R]) -> None:
+    def call[R](self, call: AdminCall[R], reply: Reply[R]) -> None:
         handler = self._handlers.get(type(call))
         if handler is None:
             reply(Failure("caller", call.unserved))

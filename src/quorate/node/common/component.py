@@ -7,7 +7,6 @@ from typing import Any
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.interface.calls.call import R
 from quorate.interface.calls.call import Reply as Reply  # noqa: PLC0414
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
@@ -28,7 +27,7 @@ class Component:
         self._bootstrap = node.bootstrap
 
 
-def run_command(command: Coroutine[Any, Any, R | Failure], reply: Reply[R]) -> None:
+def run_command[R](command: Coroutine[Any, Any, R | Failure], reply: Reply[R]) -> None:
     """Run an operator's command, and reply with its result. A `CallerError` becomes a `Failure`."""
 
     async def result() -> R | Failure:

@@ -254,7 +254,7 @@ class _Watchers:
         self._keys_to_check.discard(key)
         try:
             register = self._groups.latest(self._node.view.placement_of(key), key).register
-        except (StorageError, Overloaded):
+        except StorageError, Overloaded:
             return
         if register is None or not (holds_values(register) or register.pending):
             self._keep_absent_watches_asleep(key, {} if register is None else register.clock)

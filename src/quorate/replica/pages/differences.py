@@ -42,7 +42,7 @@ class PageDifference:
         """The messages that build the new trees from the old. Empty if the peer should fetch the pages instead."""
         try:
             made = await self._new_pages(set(old_roots), set(new_roots))
-        except (_NoPatches, StorageError, msgspec.DecodeError):
+        except _NoPatches, StorageError, msgspec.DecodeError:
             return []
         return [self._push(ids, made, old_roots) for ids in _entries(made)]
 

@@ -186,7 +186,7 @@ class RegisterStore:
             head: RegisterHead = _decode_head(stored[2])
             if NO_BALLOT < head.ballot < register.ballot:
                 return stored[0], head.ballot, head.operations
-        except (DamagedRecord, msgspec.DecodeError):
+        except DamagedRecord, msgspec.DecodeError:
             pass  # The record is damaged, or has no ballot.
         held = self._stored_unless_damaged(key)
         if held.register is None or is_later(register, held.register):

@@ -105,7 +105,7 @@ class KeyRecipient:
 
         try:
             return BackupKey(_hpke_suite().decrypt(wrapped, self._private_key, backup_id.encode()))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise CallerError(
                 "this node cannot read the backup's key, perhaps because it has restarted. Start another backup"
             ) from None

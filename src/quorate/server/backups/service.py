@@ -42,7 +42,7 @@ from quorate.interface.calls.backups import (
     StartHistory,
     StopHistory,
 )
-from quorate.interface.calls.call import R, Reply
+from quorate.interface.calls.call import Reply
 from quorate.interface.reports.activity import LastBackup
 from quorate.metadata.placement.regions import region_of
 from quorate.node.node import Node
@@ -374,7 +374,7 @@ class BackupService:
 
         self._reply_from_thread(store, f"cannot record backup {backup_id}", reply)
 
-    def _reply_from_thread(self, work: Callable[[], R], failure: str, reply: Reply[R]) -> None:
+    def _reply_from_thread[R](self, work: Callable[[], R], failure: str, reply: Reply[R]) -> None:
         """Reply with the result of `work`, which blocks. `failure` begins the message if it fails."""
 
         def run() -> None:

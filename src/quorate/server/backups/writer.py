@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 from xxhash import xxh3_128
@@ -50,7 +50,6 @@ from quorate.server.backups.retention import Grade, Retention, grade_in
 from quorate.server.backups.sealed_parts import seal_part, unseal_part
 from quorate.server.directory.json_files import reason, write_document
 
-Target = TypeVar("Target")
 _REMOVED_SUFFIX: Final = ".removed"
 _MARKER_NAMES: Final = {Grade.GOOD: GOOD_MARKER_NAME, Grade.USABLE: USABLE_MARKER_NAME}
 _CONCURRENT_REMOVAL_ERRNOS: Final = (errno.ENOENT, errno.ESTALE, errno.ENOTEMPTY, errno.EEXIST)
@@ -73,7 +72,7 @@ class Progress:
 
 
 @dataclass
-class Writer(ABC, Generic[Target]):
+class Writer[Target](ABC):
     """Writes one node's part of a backup to `target`. `describe(files)` builds the `Part`, which is stored last."""
 
     target: Target
@@ -119,7 +118,7 @@ class Writer(ABC, Generic[Target]):
     def claim(self) -> None:
         """Mark the target as this cluster's. Raises `QuorateError` or `OSError` if it would refuse this part."""
 
-    def _remove_unfinished_parts(self) -> None:
+    def _remove_unfinished_parts(self) -> None:  # noqa: B027 - optional
         """Remove this node's unfinished parts to free space before the store is copied. Does nothing for S3."""
 
     @abstractmethod

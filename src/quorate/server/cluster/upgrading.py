@@ -167,9 +167,9 @@ def levels_at(addresses: Sequence[str], cluster_id: str, tls: PeerTls) -> dict[s
 async def _ask_feature_level(address: str, cluster_id: str, tls: PeerTls) -> int | None:
     try:
         hello = await fetch_hello(address, _DUMMY_NODE_ID, tls)
-    except (HandshakeRefused, CallerError, TimeoutError):
+    except HandshakeRefused, CallerError, TimeoutError:
         return None
-    except (OSError, PeerError):
+    except OSError, PeerError:
         return FIRST_LEVEL if await _runs_first_release(address, cluster_id) else None
     return hello.level if hello.cluster_id and cluster_id in ("", hello.cluster_id) else None
 

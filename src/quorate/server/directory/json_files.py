@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from xxhash import xxh3_64_hexdigest
@@ -22,7 +22,6 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL
 
 DOCUMENT_BYTES_MAX = 16 * 1024 * 1024
 _CHECKSUM_FIELD = "checksum"
-Kind = TypeVar("Kind")
 
 
 def write_document(path: Path, document: Any, level: int = FIRST_LEVEL) -> None:
@@ -37,7 +36,7 @@ def encode_document(document: Any, level: int) -> bytes:
     return json.dumps({**content, _CHECKSUM_FIELD: _compute_checksum(content)}, indent=1).encode() + b"\n"
 
 
-def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None:
+def read_as[Kind](path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None:
     """The document at `path`, or None if there is none. Raises `StartupError` if it is damaged or unreadable.
 
     For the message, `what` names the document ("the node's identity"), and `remedy` is the next step.
@@ -45,14 +44,14 @@ def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None
     try:
         with path.open("rb") as file:
             body = file.read(DOCUMENT_BYTES_MAX + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise StartupError(f"cannot read {what} in {path}: {reason(error)}; {remedy}") from None
     return decode_as(body, path, kind, what, remedy)
 
 
-def decode_as(body: bytes, path: Path | str, kind: type[Kind], what: str, remedy: str) -> Kind:
+def decode_as[Kind](body: bytes, path: Path | str, kind: type[Kind], what: str, remedy: str) -> Kind:
     try:
         document = json.loads(body)
         if not isinstance(document, dict):

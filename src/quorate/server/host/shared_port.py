@@ -73,7 +73,7 @@ class SharedPort:
         for _ in range(_ACCEPTED_PER_ITERATION):
             try:
                 client, _ = self._listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError:  # Usually there are too many open files.
                 self._pause_accepting()

@@ -122,7 +122,7 @@ class Port:
     def _accept(self) -> tuple[AcceptedClients, socket.socket] | None:
         try:
             client, _ = self._listener.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+        except BlockingIOError, InterruptedError, ConnectionAbortedError:
             return None
         client.setblocking(False)
         return self._clients, client

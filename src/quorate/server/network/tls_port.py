@@ -73,7 +73,7 @@ class TlsPort:
                     await self._loop.connect_accepted_socket(self.make_protocol, client)
                 else:
                     self._refuse_plain_client(client, first)
-        except (OSError, TimeoutError):  # The client has disconnected, timed out or refused the certificate.
+        except OSError, TimeoutError:  # The client has disconnected, timed out or refused the certificate.
             self.count("client_handshakes_failed")
 
     async def _serve_with_tls(self, client: socket.socket) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from operator import attrgetter, itemgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorate.base.keyspace import prefix_end
 from quorate.storage.element_types import Elements
@@ -69,7 +69,8 @@ class SortedSet:
         return _elements_to_entries(self._members.slice(begin, end))
 
     def score_index(self, place: RangeBound) -> int:
-        return (bisect_right if place.after else bisect_left)(self.ranked, place.value, key=_score)
+        score: Any = place.value
+        return (bisect_right if place.after else bisect_left)(self.ranked, score, key=_score)
 
     def name_index(self, place: RangeBound) -> int:
         if place.value is None:

@@ -320,7 +320,7 @@ def _has_valid_arguments(change: Change, decode: Callable[[bytes], object]) -> b
         return False
     try:
         decode(change.value)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return False
     return True
 

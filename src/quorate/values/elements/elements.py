@@ -187,7 +187,7 @@ def _greater_bytes(one: bytes, other: bytes) -> bytes:
     size = len(one)
     left, right, high = [int.from_bytes(text, "big") for text in (one, other, b"\x80" * size)]
     if len(other) != size or (left | right) & high:
-        return bytes(map(max, one, other))
+        return bytes(map(max, one, other, strict=False))
     not_less = (left | high) - right & high
     mask = not_less | not_less - (not_less >> 7)
     return (left & mask | right & ~mask).to_bytes(size, "big")

@@ -6,15 +6,13 @@ import heapq
 from collections.abc import Callable, Iterator
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.base.steps import Divided
 from quorate.storage.element_types import Element, Elements
 from quorate.values.pages import layout, tree
 from quorate.values.pages.layout import Named, paged_in
 from quorate.values.pages.page_set import PageSet, Row
-
-T = TypeVar("T")
 
 _SORTED_PER_STEP: Final = 8_192
 _POSTPONED_EDITS_MAX: Final = 1 << 18
@@ -54,7 +52,7 @@ class LongEdit:
     def roots(self) -> list[bytes]:
         return [] if self.top is None else layout.roots_of((self.top,))
 
-    def postponing(self, work: Callable[[], T]) -> T:
+    def postponing[T](self, work: Callable[[], T]) -> T:
         """Run `work`, but collect its edits of the score tree in `backlog` instead of applying them."""
         outer, self._pages.backlog = self._pages.backlog, self.backlog
         try:

@@ -135,7 +135,7 @@ def _fits_one_step(pages: PageSet, top: Element, selection: Selection, earlier: 
 
 def filter_tree_in_steps(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, edit: LongEdit
-) -> Generator[PagesMissing | None, None, None]:
+) -> Generator[PagesMissing | None]:
     """Filter the tree `top` into `edit`, in steps. If `source` is an older version of the tree, `edit` must hold its
     filtered copy, and only the differences are read.
 

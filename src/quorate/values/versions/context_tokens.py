@@ -102,7 +102,7 @@ def decode_context(token: str | bytes) -> Context:
     packed = payload[1:] if payload[:1] == _TOKEN_VERSION else _decompress(payload)
     try:
         context = _decode(packed)
-    except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
+    except ValueError, RecursionError:  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
         raise CallerError(f"malformed context: it does not hold a clock and a time; {_BAD_CONTEXT_ADVICE}") from None
     _check_context(context)
     return renumbered_context(context) if is_format_1(packed) else context

@@ -161,7 +161,7 @@ def describe_body(body: bytes) -> str:
     """Describe an encoded record."""
     try:
         record = decode_register(body)
-    except (QuorateError, ValueError):
+    except QuorateError, ValueError:
         return f"{len(body)} bytes"
     elements = [
         f"{_describe_bytes(element.name)}@{_describe_dot(element.actor, element.counter)}"

@@ -13,9 +13,6 @@ from __future__ import annotations
 import hashlib
 import random
 from collections.abc import Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
 class SeededRng:
@@ -46,10 +43,10 @@ class SeededRng:
     def exponential(self, mean: float) -> float:
         return self._generator.expovariate(1.0 / mean)
 
-    def choice(self, items: Sequence[Item]) -> Item:
+    def choice[Item](self, items: Sequence[Item]) -> Item:
         return items[self.below(len(items))]
 
-    def sample(self, items: Sequence[Item], count: int) -> list[Item]:
+    def sample[Item](self, items: Sequence[Item], count: int) -> list[Item]:
         """Return `count` different items, in random order."""
         return self._generator.sample(list(items), count)
 

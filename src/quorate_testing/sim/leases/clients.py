@@ -93,7 +93,7 @@ class LeaseClients(Bursts):
             self._trace_client(1, KIND_RESULT, f"n{number} → {replies!r:.200}")
             connection.hang_up()
             self.turns_in_flight -= 1
-            done(list(map(to_model_reply, pipeline, replies)))
+            done(list(map(to_model_reply, pipeline, replies, strict=False)))
 
         self.turns_in_flight += 1
         self._trace_client(1, KIND_INVOKE, f"n{number} ← {' ; '.join(map(' '.join, pipeline))}")

@@ -6,12 +6,10 @@ import asyncio
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from quorate.base.ports import Clock
 from quorate_testing.sim.base.loop import Process
-
-T = TypeVar("T")
 
 
 class _ProcessLoop:
@@ -64,7 +62,7 @@ def event_loop_of(process: Process, clock: Clock) -> asyncio.AbstractEventLoop:
     return cast(asyncio.AbstractEventLoop, _ProcessLoop(process, clock))
 
 
-def run_in(loop: asyncio.AbstractEventLoop, call: Callable[[], T]) -> T:
+def run_in[T](loop: asyncio.AbstractEventLoop, call: Callable[[], T]) -> T:
     """Return `call()`, with `loop` as asyncio's running loop."""
     before = asyncio._get_running_loop()
     asyncio._set_running_loop(loop)

@@ -134,7 +134,7 @@ class Clients:
         self._trace_invocation(0, told)
 
         def answered(replies: list[Any]) -> None:
-            line = f"{told} → {list(map(to_model_reply, pipeline, replies))}"
+            line = f"{told} → {list(map(to_model_reply, pipeline, replies, strict=False))}"
             self._trace.event(self._cluster.loop.now_us, 0, KIND_RESULT, line.encode(), lambda: line)
             connection.hang_up()
             then(replies)
@@ -199,7 +199,7 @@ class Clients:
     ) -> None:
         commands = request.commands
         several = bool(request.wrapper) and isinstance(reply, list)
-        replies = list(map(to_model_reply, commands, reply if several else [reply] * len(commands)))
+        replies = list(map(to_model_reply, commands, reply if several else [reply] * len(commands), strict=False))
         operation.told = f"{operation.began_us / 1000:.1f}-{operation.ended_us / 1000:.1f} {told} → {replies}"
         line = f"{told} → {replies}"
         self._trace.event(operation.ended_us, -client, KIND_RESULT, line.encode(), lambda: f"{line} {reply!r:.200}")

@@ -5,9 +5,6 @@ combination.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
 class Chooser:
@@ -18,7 +15,7 @@ class Chooser:
         self._choices_made: tuple[int, ...] = ()
         self.untried: list[tuple[int, ...]] = []
 
-    def one_of(self, options: Sequence[Item]) -> Item:
+    def one_of[Item](self, options: Sequence[Item]) -> Item:
         if len(options) == 1:
             return options[0]
         if len(self._choices_made) < len(self._choices_to_replay):
@@ -33,7 +30,7 @@ class Chooser:
         return self.one_of((False, True))
 
 
-def all_outcomes(run: Callable[[Chooser], Item]) -> Iterator[Item]:
+def all_outcomes[Item](run: Callable[[Chooser], Item]) -> Iterator[Item]:
     """Yield the result of `run` for each combination of its choices."""
     waiting: list[tuple[int, ...]] = [()]
     while waiting:

@@ -467,4 +467,4 @@ def matches(allowed: object, reply: object) -> bool:
 def matches_all(allowed: Sequence[object] | None, replies: Sequence[object] | None) -> bool:
     if allowed is None or replies is None:
         return allowed is replies
-    return len(allowed) == len(replies) and all(map(matches, allowed, replies))
+    return len(allowed) == len(replies) and all(map(matches, allowed, replies, strict=False))

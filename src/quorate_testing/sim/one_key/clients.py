@@ -130,7 +130,7 @@ class OneKeyClients(Bursts):
             self._trace_client(1, KIND_RESULT, f"n{number} → {raw!r:.300}")
             connection.hang_up()
             self.turns_in_flight -= 1
-            replies = list(map(to_model_reply, pipeline, raw))
+            replies = list(map(to_model_reply, pipeline, raw, strict=False))
             self.table.count(f"{kind} {_outcome_of(replies[-1])}")
             answered(replies)
             done(replies)

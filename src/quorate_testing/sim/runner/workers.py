@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, wait
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from quorate._process import start_child
 from quorate.base.errors import QuorateError
@@ -30,9 +30,6 @@ LOST_IN_A_ROW_MAX = 8
 """After this many workers in a row have died, the pool gives up."""
 HASH_SEED_VARIABLE = "PYTHONHASHSEED"
 
-Task = TypeVar("Task")
-Result = TypeVar("Result")
-
 
 class WorkerLost(QuorateError):
     """A worker process ended during its task. The message says how."""
@@ -41,7 +38,7 @@ class WorkerLost(QuorateError):
 class _Worker:
     """One worker process, and its current task if it has one."""
 
-    def __init__(self, function: Callable[[Task], Result]) -> None:
+    def __init__[Result, Task](self, function: Callable[[Task], Result]) -> None:
         context = multiprocessing.get_context("spawn")
         self.connection, theirs = context.Pipe()
         self.process = context.Process(target=_serve, args=(theirs, function), daemon=True)
@@ -57,7 +54,7 @@ class _Worker:
         self.connection.close()
 
 
-class Workers(Generic[Task, Result]):
+class Workers[Task, Result]:
     """Applies a module-level `function` to tasks in up to `jobs` processes, which start on demand."""
 
     def __init__(
@@ -144,7 +141,7 @@ class Workers(Generic[Task, Result]):
                 result = cast(Result, worker.connection.recv())
                 self._lost_in_a_row = 0
                 return result
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 worker.process.join(JOIN_TIMEOUT_S)
                 reason = f"exited with code {worker.process.exitcode}"
         worker.end()

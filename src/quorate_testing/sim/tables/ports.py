@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -23,8 +23,6 @@ from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.tables.sdk import Document, FeedPage
-
-T = TypeVar("T")
 
 TIMEOUTS_MS: Final = (300, 2_000, 15_000)
 """Possible client timeouts. The node continues a request after its client has given up."""
@@ -86,11 +84,13 @@ class TablePorts:
     async def pause(self, delay_ms: float) -> None:
         await steps.Wait[None](lambda resume: self._resume_after(delay_ms, resume))
 
-    async def perform(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
+    async def perform[T](
+        self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]
+    ) -> T | None:
         """Run an operation of the data layer at any node. Returns None if it fails."""
         return await self._perform_at(self.any_node(rng), rng, what, operation)
 
-    async def result_at_all_members(
+    async def result_at_all_members[T](
         self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]
     ) -> T | None:
         """Run an operation at every member, and return their common result. Returns None if one fails, or the
@@ -100,7 +100,7 @@ class TablePorts:
         results = [await self._perform_at(number, rng, what, operation) for number in members]
         return results[0] if all(result == results[0] for result in results) else None
 
-    async def _perform_at(
+    async def _perform_at[T](
         self, number: int, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]
     ) -> T | None:
         async def run(server: Server) -> T | Failure:
@@ -110,7 +110,9 @@ class TablePorts:
         result = await self.run_at(number, rng, what, run)
         return None if isinstance(result, Failure) else result
 
-    async def run_at(self, number: int, rng: SeededRng, what: str, run: Callable[[Server], Operation[T]]) -> T | None:
+    async def run_at[T](
+        self, number: int, rng: SeededRng, what: str, run: Callable[[Server], Operation[T]]
+    ) -> T | None:
         """Run an operation at one node. Returns None if the node is down, or does not reply in time."""
         machine = self._cluster.machines.get(number)
         if machine is None or machine.node is None or (process := machine.process) is None:

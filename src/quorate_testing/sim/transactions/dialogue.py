@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import hiredis
 
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome, Violation
 from quorate_testing.sim.base.random_streams import SeededRng
 
-T = TypeVar("T")
 Words = Sequence[str]
-Dialogue = Generator[Sequence[Words] | float, list[Any], T]
+type Dialogue[T] = Generator[Sequence[Words] | float, list[Any], T]
 """A client's conversation on one connection. It yields a pipeline and receives the replies, or yields a pause in
 milliseconds. A reply that never came is `CONNECTION_LOST`.
 """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from quorate.base.keyspace import split_name
 from quorate_testing.sim.base.databases import draw_buckets
@@ -27,8 +27,6 @@ from quorate_testing.sim.transactions.features import CONTENTION
 from quorate_testing.sim.transactions.pipelines import PipelineScenario
 from quorate_testing.sim.transactions.scenarios import choose_scenarios
 from quorate_testing.sim.transactions.sessions import Sessions
-
-T = TypeVar("T")
 
 
 class Load(Bursts):
@@ -69,7 +67,7 @@ class Load(Bursts):
         if self._issuing and not self._resting and (number := self.any_node(rng)):
             self.run_dialogue(number, self.table.command("EXPIRE", key, str(YEAR_S)), lambda _: None)
 
-    def run_dialogue(self, number: int, dialogue: Dialogue[T], done: Callable[[T], None], suffix: str = "") -> None:
+    def run_dialogue[T](self, number: int, dialogue: Dialogue[T], done: Callable[[T], None], suffix: str = "") -> None:
         """Run `dialogue` on a new connection to a node that is ready. `suffix` is added to the names of buckets."""
         connection, loop = self._ports.connect(number), self._cluster.loop
         selecting = SelectingClient(connection)

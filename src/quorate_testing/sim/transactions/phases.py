@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from quorate.metadata.contents import ClusterMetadata
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP
@@ -28,14 +28,12 @@ from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.coordinator_faults import CoordinatorFaults
 from quorate_testing.sim.transactions.intents import unfinished_transactions
 
-L = TypeVar("L", bound=Bursts)
-
 WAIT_LIMIT_MS: Final = 180_000
 """Time limit for each wait on a cluster without faults."""
 VIOLATIONS_MAX: Final = 20
 
 
-class Phases(ABC, Generic[L]):
+class Phases[L: Bursts](ABC):
     """The phases of one run, built from its seed."""
 
     def __init__(

@@ -12,11 +12,11 @@ from quorate.api.http.call import Call, json_response
 from quorate.api.http.problems import problem_of_failure
 from quorate.base.failure import Failure
 from quorate.data.session import Session
-from quorate.interface.calls.call import AdminCall, R
+from quorate.interface.calls.call import AdminCall
 from quorate.interface.reports.reply import document_of
 
 
-async def make_call(request: Call, call: AdminCall[R], refused: str = "refused") -> R:
+async def make_call[R](request: Call, call: AdminCall[R], refused: str = "refused") -> R:
     """Raises `Problem`. `refused` is its kind if the cluster's state does not allow the call."""
 
     async def operation(session: Session) -> list[R | Failure]:

@@ -15,7 +15,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from quorate.api.http.bodies import read_body, read_value, send
-from quorate.api.http.call import Call, Result
+from quorate.api.http.call import Call
 from quorate.api.http.documents import name_of
 from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, VALUE_SECURITY_HEADERS
@@ -145,7 +145,7 @@ async def add_to_value(call: Call) -> web.StreamResponse:
     return await run_once(call, amount, write)
 
 
-async def _add_to_any_number(
+async def _add_to_any_number[Result](
     call: Call, amount: float, add: Callable[[float, Session, int], Operation[Result]]
 ) -> Result:
     """Run `add`. The data layer follows Redis, where only a float can be added to a number with a fraction."""
@@ -162,7 +162,7 @@ async def _read_increment(call: Call) -> float:
     return number if isinstance(number, int) else float(number)
 
 
-async def _write_with_ttl(call: Call, operation: Callable[[Session, int], Operation[Result]]) -> Result:
+async def _write_with_ttl[Result](call: Call, operation: Callable[[Session, int], Operation[Result]]) -> Result:
     """Run `operation(session, expiry_ms)`, with the expiry that `?ttl=` asks for."""
     ttl_ms = call.options.get("ttl", BUCKET)
     return await call.perform(lambda session: operation(session, expiry_after(ttl_ms, session.now_ms())))

@@ -18,7 +18,6 @@ from quorate.api.http.call import JSON_TYPE, Call, await_callback, json_response
 from quorate.api.http.handlers.admin import make_call
 from quorate.api.http.handlers.commands import CommandsRequest
 from quorate.api.http.problems import Problem
-from quorate.interface.calls.call import R
 from quorate.interface.calls.reports import LocateKey, ShowStatus
 from quorate.interface.local_control import LocalAction, LocalControl, LocalNodes, LocalRefusal
 from quorate.interface.reports import key_copies, network
@@ -109,7 +108,7 @@ async def run_commands(call: Call) -> web.StreamResponse:
     name = call.path["node"]
     try:
         return await _pass_on(call, name, "/v1/commands", msgspec.json.encode(request), _COMMANDS_TIMEOUT_S)
-    except (ClientError, TimeoutError):
+    except ClientError, TimeoutError:
         raise Problem("outcome-unknown", f"{name} did not answer, and may have run the commands") from None
 
 
@@ -118,11 +117,11 @@ def _running_nodes(nodes: LocalNodes, reached: Collection[str]) -> list[str]:
     return names[:_SIDES_ASKED_MAX]
 
 
-async def _look_at(call: Call, name: str, path: str, kind: type[R]) -> R | None:
+async def _look_at[R](call: Call, name: str, path: str, kind: type[R]) -> R | None:
     """Return the document at `path` on the member `name`, or None if it sends none."""
     try:
         response = await _pass_on(call, name, path, None, _LOOK_TIMEOUT_S)
-    except (ClientError, TimeoutError, Problem):
+    except ClientError, TimeoutError, Problem:
         return None
     return read_reply(kind, msgspec.json.decode(cast(bytes, response.body))) if response.status == 200 else None
 

@@ -71,7 +71,7 @@ class SentScript(SentProgram):
                 if "no-writes" in found[0].flags:
                     self.kind = PROGRAM_READS
                     self.work.command = [b"FCALL_RO", *self._arguments[1:]]
-        except (CallerError, Failed):
+        except CallerError, Failed:
             self.keys = []  # The command reports the error when it runs on this node.
 
     def _call_by_digest(self) -> None:

@@ -302,7 +302,7 @@ def _may_join_batch(connection: RespConnection, command: Command, arguments: lis
         if store.bucket_properties(key[0]).uses_consensus or store.level() < LEVEL_0_17:
             return False
         require_support(store, command, arguments, [key] * len(names))
-    except (CallerError, Failed):
+    except CallerError, Failed:
         return False
     server = connection.server
     if command.script is not None and server.cached_code(command.script, arguments[1]) is None:

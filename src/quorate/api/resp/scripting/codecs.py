@@ -123,7 +123,7 @@ class Conversion:
         try:
             try:
                 return [self._to_lua(msgspec.json.decode(text), depth_max)]
-            except (msgspec.DecodeError, UnicodeError, OverflowError):
+            except msgspec.DecodeError, UnicodeError, OverflowError:
                 return [self._to_lua(_lenient_json(text.decode(*_UTF_8)), depth_max)]
         except (json.JSONDecodeError, UnicodeError) as error:
             at = error.pos + 1 if isinstance(error, json.JSONDecodeError) else 1
@@ -169,7 +169,7 @@ class Conversion:
         ):  # Give msgspec only short input: it checks no limits, and each byte could become a Python list.
             try:
                 return [self._to_lua(msgspec.msgpack.decode(text), -1)]
-            except (msgspec.DecodeError, UnicodeError, CallerError):
+            except msgspec.DecodeError, UnicodeError, CallerError:
                 self._check_limits()
         return self.from_msgpack_at(text, 0, len(text))[1:]
 
@@ -185,7 +185,7 @@ class Conversion:
             while at < len(text) and len(values) < min(limit, _TABLES_MAX):
                 value, at = self._unpack_msgpack(text, at)
                 values.append(value)
-        except (IndexError, struct.error):
+        except IndexError, struct.error:
             raise CallerError(_TRUNCATED_MESSAGE) from None
         return [-1 if at == len(text) else at, *values]
 

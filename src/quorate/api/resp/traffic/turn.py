@@ -77,7 +77,7 @@ class Turn:
             limit = parse_time_limit(text)
             self._limit_ms = limit[0]
             return wait_ms_within(limit[0], self._flow.time_left(limit)) or -1.0
-        except (TimeoutPassed, Overloaded):
+        except TimeoutPassed, Overloaded:
             return -1.0
         except CallerError:
             return 0.0  # The command reports this, or the word is one of its values.

@@ -102,7 +102,7 @@ def _read_copied_hashes(server: Server, keys: list[bytes]) -> Iterator[KeyConten
 def read_for_redis(server: Server, takes_latest: bool, keys: list[bytes]) -> Iterator[KeyContent]:
     """Read `keys` from Quorate, as commands for Redis. Keys with siblings are refused, unless `takes_latest` is set."""
     kinds = [server.raise_if_error(kind) for kind in server.pipeline_commands((b"TYPE", key) for key in keys)]
-    replies = server.pipeline_commands(chain.from_iterable(map(_commands_to_read_copy, kinds, keys)))
+    replies = server.pipeline_commands(chain.from_iterable(map(_commands_to_read_copy, kinds, keys, strict=False)))
     for key, kind in zip(keys, kinds, strict=True):
         reply = next(replies)
         if kind in _COLLECTION_KINDS:

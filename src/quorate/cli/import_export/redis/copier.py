@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from quorate.base.databases import BUCKETS
 from quorate.base.errors import Unavailable
@@ -34,7 +34,6 @@ _STILL_DIFFERS_REASON = (
     "the key differs after it was copied again. Stop the clients that write it, and run the import again"
 )
 _DATABASE_PREFIXES = tuple(name + b":" for name in BUCKETS.values())
-T = TypeVar("T")
 
 
 class Comparison(NamedTuple):
@@ -205,7 +204,7 @@ class Retrier(NamedTuple):
     servers: tuple[Server, ...]
     patience_s: float
 
-    def request(self, request: Callable[[], T]) -> T:
+    def request[T](self, request: Callable[[], T]) -> T:
         """Return the result of `request`. While a server is unavailable, retry for up to `patience_s`."""
 
         def step(_: list[bytes], results: dict[bytes, T]) -> None:
@@ -213,7 +212,7 @@ class Retrier(NamedTuple):
 
         return self.for_keys([b""], step)[b""]
 
-    def for_keys(self, keys: list[bytes], step: Callable[[list[bytes], dict[bytes, T]], None]) -> dict[bytes, T]:
+    def for_keys[T](self, keys: list[bytes], step: Callable[[list[bytes], dict[bytes, T]], None]) -> dict[bytes, T]:
         """Repeat `step` for the keys that have no result yet."""
         results: dict[bytes, T] = {}
         deadline, delay_s = inf, DELAY_MIN_S
@@ -244,7 +243,7 @@ def _refuse_key_of_another_database() -> Command:
     raise KeyRefused("in Quorate, this name refers to a key in another database. Rename the key in Redis")
 
 
-def _run_on_each_key(server: Server, verb: bytes, if_refused: T, keys: list[bytes], results: dict[bytes, T]) -> None:
+def _run_on_each_key[T](server: Server, verb: bytes, if_refused: T, keys: list[bytes], results: dict[bytes, T]) -> None:
     for key, reply in zip(keys, server.pipeline_commands((verb, key) for key in keys), strict=True):
         try:
             results[key] = server.raise_if_error(reply)

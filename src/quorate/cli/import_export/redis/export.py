@@ -233,7 +233,7 @@ class _Export:
             for page in read_rows(calls, bucket, self._choices.takes_latest_sibling):
                 for number in sorted(page.keys() & numbers):
                     yield number, self._without_tables(number, list(page[number])), page[number]
-        except (CallerError, Unavailable):  # SCAN also works for a user who is no admin.
+        except CallerError, Unavailable:  # SCAN also works for a user who is no admin.
             yield from ((number, keys, {}) for number in numbers for keys in self._scan(number))
         finally:
             finish(calls.close())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import wraps
 from typing import Any, Final, NamedTuple, cast
 
@@ -13,7 +13,7 @@ import click
 from quorate.base.databases import BUCKETS, DATABASES
 from quorate.base.keyspace import split_name
 from quorate.base.limits import KEY_BYTES_MAX
-from quorate.cli.common.options import F, bucket_bytes, stack_decorators
+from quorate.cli.common.options import bucket_bytes, stack_decorators
 from quorate.server.backups.selection import buckets_matching
 
 _STEPS_PER_S: Final = 10
@@ -80,7 +80,7 @@ _options = stack_decorators(
 )  # fmt: skip
 
 
-def redis_options(function: F) -> F:
+def redis_options[F: Callable[..., Any]](function: F) -> F:
     """Add these options. The command receives them as `from_redis`."""
 
     @wraps(function)

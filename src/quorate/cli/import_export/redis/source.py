@@ -227,7 +227,7 @@ def _refuse_quorate(server: Server) -> None:
     """Refuse a source that is itself Quorate. Copying a cluster onto itself would delete each key before reading it."""
     try:
         server.call(b"KV.CLUSTER")
-    except (KeyRefused, Forbidden):
+    except KeyRefused, Forbidden:
         return
     raise CallerError(
         f"{server.name} is a Quorate node. To copy between clusters, use `quorate export BUCKET FILE` "

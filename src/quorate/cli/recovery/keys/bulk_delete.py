@@ -92,7 +92,7 @@ def _delete_keys(
     try:
         with others.writes_refused() if others else nullcontext():
             asyncio.run(change_keys(cluster, calls, total, note_outcome, others.home if others else None))
-    except (QuorateError, KeyboardInterrupt):
+    except QuorateError, KeyboardInterrupt:
         show_message("Only some keys may be deleted. To continue, run the same command again", err=True)
         raise
 

@@ -76,7 +76,7 @@ class KeyRestore:
             try:
                 for source in changed:
                     self._restore_bucket(source)
-            except (QuorateError, KeyboardInterrupt):
+            except QuorateError, KeyboardInterrupt:
                 advice = "To continue, run the same command again"
                 if self._window:  # Times such as `now` would have moved.
                     advice += f", with --written-between {self._window.start_ms / 1000} {self._window.end_ms / 1000}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid
@@ -23,8 +23,6 @@ from quorate.data.tables.values import (
     kind_of,
     text_size,
 )
-
-T = TypeVar("T")
 
 _PREDICATES: Final = {
     "attribute_exists": 1,
@@ -189,7 +187,7 @@ class PartiqlValidator(Bindings):
         return name
 
 
-def _bind_parameter(parameter: str, bind: Callable[[], T]) -> T:
+def _bind_parameter[T](parameter: str, bind: Callable[[], T]) -> T:
     try:
         return bind()
     except BadExpression as error:

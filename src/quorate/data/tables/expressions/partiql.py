@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from quorate.data.tables import limits
 from quorate.data.tables.errors import invalid
@@ -16,8 +16,6 @@ from quorate.data.tables.expressions.binding import PartiqlValidator
 from quorate.data.tables.expressions.evaluation import flat_name
 from quorate.data.tables.expressions.syntax import COMPARATORS, Action, BadExpression, Call, Constant, Node, Path
 from quorate.data.tables.values import SCALAR_TYPES, SET_TYPES, Value, canonical_value, check_name, kind_of, value_size
-
-T = TypeVar("T")
 
 _TOKEN_PATTERN: Final = re.compile(
     r"""(?P<blank>\s+|--[^\n]*|/\*.*?(?:\*/|\Z))
@@ -291,18 +289,18 @@ class _Parser:
             )
         return canonical_value({f"{kind}S": [member[kind] for member in members]})
 
-    def _parse_until_closing(self, parse: Callable[[], T], closing: str) -> list[T]:
+    def _parse_until_closing[T](self, parse: Callable[[], T], closing: str) -> list[T]:
         elements = [] if self._tokens[self._position].text == closing else self._parse_list_of(parse)
         self._expect(closing)
         return elements
 
-    def _parse_list_of(self, parse: Callable[[], T], separator: str = ",") -> list[T]:
+    def _parse_list_of[T](self, parse: Callable[[], T], separator: str = ",") -> list[T]:
         found = [parse()]
         while self._accept(separator):
             found.append(parse())
         return found
 
-    def _parse_nested(self, parse: Callable[[], T]) -> T:
+    def _parse_nested[T](self, parse: Callable[[], T]) -> T:
         self._depth += 1
         if self._depth > _NESTING_MAX:
             raise BadExpression(f"The statement has more than {_NESTING_MAX} nesting levels")

@@ -10,14 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
 from quorate.data.tables import limits
 from quorate.data.tables.values import Value, text_size
-
-T = TypeVar("T")
 
 
 class Path(msgspec.Struct, frozen=True):
@@ -118,11 +116,11 @@ class _Parser:
         """The tree inside the last closed parentheses. It is kept to detect redundant parentheses."""
         _check_complexity(self._tokens)
 
-    def expect_end(self, parsed: T) -> T:
+    def expect_end[T](self, parsed: T) -> T:
         self._expect(_END_TOKEN)
         return parsed
 
-    def parse_comma_separated(self, parse: Callable[[], T]) -> tuple[T, ...]:
+    def parse_comma_separated[T](self, parse: Callable[[], T]) -> tuple[T, ...]:
         found = [parse()]
         while self._accept(","):
             found.append(parse())

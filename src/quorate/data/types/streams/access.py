@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Final, TypeVar, overload
+from typing import Final, overload
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Code, CodedError
@@ -23,22 +23,20 @@ from quorate.data.workspaces.operations import done, then
 from quorate.values.collections.members import READ_TOO_LARGE_ERROR
 from quorate.values.elements.elements import STREAM
 
-T = TypeVar("T")
-
 ENTRIES_PER_STEP: Final = 1_024
 _ENTRY_OVERHEAD_BYTES: Final = 32
 """The bytes that each entry counts towards the limit of a read, beyond its fields."""
 
 
-StreamFunction = Callable[[Stream], Divided[T] | T]
+type StreamFunction[T] = Callable[[Stream], Divided[T] | T]
 
 
-async def read(session: Session, key: Key, function: StreamFunction[T]) -> T:
+async def read[T](session: Session, key: Key, function: StreamFunction[T]) -> T:
     require_streams(session.database.store, [key])
     return (await _run_on_stream(session, key, function))[0]
 
 
-async def _run_on_stream(session: Session, key: Key, function: StreamFunction[T]) -> tuple[T, Stream]:
+async def _run_on_stream[T](session: Session, key: Key, function: StreamFunction[T]) -> tuple[T, Stream]:
     members = await elements.open_members(session, key, STREAM)
     while True:
         try:
@@ -80,10 +78,10 @@ async def entries(
 
 
 @overload
-async def update(session: Session, key: Key, function: Callable[[Stream], Divided[T]]) -> T: ...
+async def update[T](session: Session, key: Key, function: Callable[[Stream], Divided[T]]) -> T: ...
 @overload
-async def update(session: Session, key: Key, function: StreamFunction[T]) -> T: ...
-async def update(session: Session, key: Key, function: StreamFunction[T]) -> T:
+async def update[T](session: Session, key: Key, function: StreamFunction[T]) -> T: ...
+async def update[T](session: Session, key: Key, function: StreamFunction[T]) -> T:
     """Run `function`, and store its changes atomically."""
     require_streams(session.database.store, [key])
     if session.workspace is not None:
@@ -91,12 +89,12 @@ async def update(session: Session, key: Key, function: StreamFunction[T]) -> T:
     return await atomically(session, [key], partial(_update, key, function))
 
 
-async def _update(key: Key, function: StreamFunction[T], session: Session) -> T:
+async def _update[T](key: Key, function: StreamFunction[T], session: Session) -> T:
     result, stream = await _run_on_stream(session, key, function)
     return await _store_changes(session, key, result, stream)
 
 
-def _store_changes(session: Session, key: Key, result: T, stream: Stream) -> Operation[T]:
+def _store_changes[T](session: Session, key: Key, result: T, stream: Stream) -> Operation[T]:
     def on_stored(_: object) -> T:
         session.note(key, stream.effects)
         return result
@@ -105,7 +103,7 @@ def _store_changes(session: Session, key: Key, result: T, stream: Stream) -> Ope
     return then(elements.change(session, key, changes), on_stored) if changes else done(result)
 
 
-def update_briefly(session: Session, key: Key, function: Callable[[Stream], T]) -> Operation[T]:
+def update_briefly[T](session: Session, key: Key, function: Callable[[Stream], T]) -> Operation[T]:
     """Like `update`, for a function that needs no steps."""
     members = elements.members_at_leader(session, key, STREAM) if session.at_leader else None
     if members is None:

@@ -14,7 +14,7 @@ MessagePack arrays. Counts are not stored, but computed as the distance between 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec import msgpack
 
@@ -27,9 +27,6 @@ from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members
 from quorate.values.elements.changes import ASSIGN, REMOVE, Change
 from quorate.values.elements.elements import STREAM, STREAM_ENTRY
 from quorate.values.pages.layout import size_of
-
-T = TypeVar("T")
-U = TypeVar("U")
 
 Id = int
 """A stream id, with milliseconds in the upper 64 bits and a sequence number in the lower."""
@@ -97,7 +94,7 @@ def parse_id(text: bytes, sequence: int = 0) -> Id:
     return int(parts[0]) << 64 | (int(parts[1]) if len(parts) > 1 else sequence)
 
 
-def each(items: Iterable[T], visit: Callable[[T], U]) -> Divided[list[U]]:
+def each[T, U](items: Iterable[T], visit: Callable[[T], U]) -> Divided[list[U]]:
     """Apply `visit` to each item, in steps, and return the results."""
     results: list[U] = []
     for item in items:

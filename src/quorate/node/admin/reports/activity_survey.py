@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -31,8 +31,6 @@ from quorate.node.admin.reports.messages import ActivityAsk, ActivityReply, Usag
 from quorate.node.admin.reports.usage import NodeUsage, UsageMeter, merge_usage
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-
-T = TypeVar("T")
 
 SURVEY_TIMEOUT_MS: Final = 3_000
 
@@ -89,7 +87,7 @@ class ActivityReports(Component):
     async def _answer_usage_ask(self, ask: UsageAsk) -> UsageReply:
         return UsageReply(ask.id, Status.OK, msgspec.json.encode(self._meter.own_usage()))
 
-    async def _gather_from_members(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
+    async def _gather_from_members[T](self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
         """Ask each member for its own report. Returns the reports by node name, and the names of the nodes that sent
         none."""
         view, peers = self._view, self._peers
@@ -100,7 +98,7 @@ class ActivityReports(Component):
         )
         return self._decode_reports(kind, replies)
 
-    def _decode_reports(
+    def _decode_reports[T](
         self, kind: type[T], replies: Mapping[int, ActivityReply | UsageReply]
     ) -> tuple[dict[str, T], list[str]]:
         peers = self._peers

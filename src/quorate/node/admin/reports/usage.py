@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from heapq import nlargest
 from operator import itemgetter
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -34,8 +34,6 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.limit_survey import Measure
 from quorate.node.common.parts.sizes import REFRESH_MS
 from quorate.replica.sizes.counters import OTHERS
-
-K = TypeVar("K")
 
 WRITERS_MAX: Final = 512
 _WRITER_DECAY_PER_PERIOD: Final = 0.995
@@ -190,12 +188,12 @@ def _row_of(name: str, size: Size) -> BucketUsage:
     return BucketUsage(name, size.keys, size.live_bytes, size.dead_bytes)
 
 
-def _add(values: dict[K, float], name: K, amount: float) -> None:
+def _add[K](values: dict[K, float], name: K, amount: float) -> None:
     if amount > 0:
         values[name] = values.get(name, 0) + amount
 
 
-def _highest(values: Mapping[K, float], count: int = USAGE_ROWS_MAX) -> dict[K, float]:
+def _highest[K](values: Mapping[K, float], count: int = USAGE_ROWS_MAX) -> dict[K, float]:
     return dict(nlargest(count, values.items(), key=itemgetter(1)))
 
 

@@ -97,7 +97,7 @@ class InDoubtTake:
             try:
                 lock = await self._write_changes((Change(LOCK_SOURCE, b"", token),))
                 result = await self._complete_removal(attempt) if isinstance(lock, PutResult) else None
-            except (_OutcomeUndecidable, CompletionsLost):
+            except _OutcomeUndecidable, CompletionsLost:
                 await self._release_lock(token)
                 return None
             if await self._release_lock(token) and result is not None:

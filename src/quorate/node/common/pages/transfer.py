@@ -103,7 +103,7 @@ class PageTransfer(Component):
                     break
                 if message.ends and (children := children_in(encoded)):
                     wanted += dict.fromkeys([children[0], children[-1]])
-        except (StorageError, msgspec.DecodeError):
+        except StorageError, msgspec.DecodeError:
             self._ports.transport.send(member, PagesReply(message.id, Status.FENCED, []))
             return
         if self._view.is_near(member):  # Clients' requests wait for these pages.
@@ -227,7 +227,7 @@ class PageTransfer(Component):
 
         try:
             return await complete(roots)
-        except (StorageError, msgspec.DecodeError):
+        except StorageError, msgspec.DecodeError:
             return False
 
     def reaches_other_replicas(self, key: bytes) -> bool:

@@ -105,8 +105,8 @@ class RoundTrips:
     def merge(self, other: RoundTrips) -> None:
         self.count += other.count
         self.least_ms = min(self.least_ms, other.least_ms)
-        self.age_histogram = list(map(add, self.age_histogram, other.age_histogram))
-        self.remainder_histogram = list(map(add, self.remainder_histogram, other.remainder_histogram))
+        self.age_histogram = list(map(add, self.age_histogram, other.age_histogram, strict=False))
+        self.remainder_histogram = list(map(add, self.remainder_histogram, other.remainder_histogram, strict=False))
 
     def draws(self) -> tuple[LatencySampler, LatencySampler]:
         """Sampling functions for the two one-way latencies: to the peer, and back."""

@@ -124,7 +124,7 @@ class GroupCommit:
             await self._pause(0)
             if is_admitted:
                 self.result = await self._prepare(primary)
-        except (_NeedsIntents, StorageError, Overloaded, CallerError):
+        except _NeedsIntents, StorageError, Overloaded, CallerError:
             self.result = NEEDS_INTENTS  # The key that caused an error then reports it.
 
     async def _prepare(self, primary: KeyWrite) -> PutResult | Failure:

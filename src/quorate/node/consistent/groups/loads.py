@@ -148,7 +148,7 @@ class Loads:
         try:
             if epoch == self.epoch:
                 self._registers.learn(key, body, False, no_waiter, None)
-        except (StorageError, PeerError):
+        except StorageError, PeerError:
             return False
         return True
 

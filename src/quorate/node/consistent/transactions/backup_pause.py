@@ -19,7 +19,7 @@ A pause expires unless it is renewed. If backups overlap, it lasts until the las
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import BACKUP_DRAIN_MS_MAX, BACKUP_PAUSE_LEASE_MS
@@ -27,7 +27,6 @@ from quorate.base.node_ports import Ports
 from quorate.net.waits import pause, run
 from quorate.replica.storage import NodeStorage
 
-T = TypeVar("T")
 _POLL_MS: Final = 5
 
 
@@ -59,7 +58,7 @@ class BackupPause:
         while self.holds:
             await pause(self._ports, _POLL_MS)
 
-    async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def outside[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run `work`, a part of a transaction, as soon as transactions are not paused."""
         if self.holds:
             await self.wait_for_end()

@@ -37,7 +37,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
         return None
     try:
         held = groups.latest(placement, key)
-    except (StorageError, Overloaded):
+    except StorageError, Overloaded:
         return None
     register, now_ms = held.register, node.ports.clock.wall_ms()
     if register is not None:

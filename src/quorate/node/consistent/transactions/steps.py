@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX, MIB
@@ -17,8 +17,6 @@ from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, Discard, Step, VerdictStep
 from quorate.values.transactions.protocol import ABORTED, COMMITTED, OPEN
 
-T = TypeVar("T")
-U = TypeVar("U")
 StepResult = PutResult | Failure
 _VERDICT_BY_OUTCOMES: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
 _ITEMS_PER_STEP: Final = 2_048
@@ -32,7 +30,7 @@ def send(node: NodeContext, request: PutRequest) -> Wait[StepResult]:
     return Wait(partial(node.put, request))
 
 
-async def convert_in_slices(
+async def convert_in_slices[T, U](
     node: NodeContext, items: Sequence[T], convert: Callable[[Sequence[T]], Iterable[U]]
 ) -> list[U]:
     """Apply `convert` to each slice of a list, and concatenate the results. Other requests run between the slices."""

@@ -133,7 +133,7 @@ class EmptyPartitions(Component):
         if not self._has_exact_roots(ask):
             return RootsReply(ask.id, Status.NOT_READY, b"")
         forests = [forest.roots for forest in self._storage.trees.forests.values()]
-        roots = list(reduce(lambda left, right: list(map(xor, left, right)), forests))
+        roots = list(reduce(lambda left, right: list(map(xor, left, right, strict=False)), forests))
         if ask.now_ms:
             roots = self._without_dead(roots, ask.bucket, min(ask.now_ms, self._ports.clock.wall_ms()))
         unique_root = 1 + self._ports.rng.below(_ROOT_MAX)

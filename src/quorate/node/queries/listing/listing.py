@@ -502,7 +502,7 @@ class Listing:
             if stored is None or (stored[0] != digest and needs_digest) or awaits_sync(node.parts, stored_key):
                 return None
             record = decode_record(stored[2])
-        except (StorageError, msgspec.DecodeError):
+        except StorageError, msgspec.DecodeError:
             return None
         self._read_bytes += len(stored[2])
         bucket = node.view.bucket(name)

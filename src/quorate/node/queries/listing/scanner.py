@@ -249,7 +249,7 @@ class Scanner:
         except DamagedRecord:
             self._storage.records.on_damaged(stored_key)
             return ScannedKey(key, UNKNOWN_DIGEST, True), 0
-        except (msgspec.DecodeError, IndexError):
+        except msgspec.DecodeError, IndexError:
             # The checksum is right, so the record was already invalid when stored. `node.upkeep.scrub`
             # reports it.
             return ScannedKey(key, UNKNOWN_DIGEST, False), 0

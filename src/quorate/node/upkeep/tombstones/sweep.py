@@ -134,7 +134,7 @@ class Sweep(Component):
                 elif _has_garbage(bucket, record, times.stop):
                     first = bisect_left(times, True, lo=1, key=partial(_has_garbage, bucket, record))
                     self._due_keys.set_timer(copy.key, times[first - 1] + delay_ms)
-            except (msgspec.DecodeError, IndexError):
+            except msgspec.DecodeError, IndexError:
                 self._ports.count("records_unreadable")
                 log.error("a stored record has a valid checksum, but cannot be decoded (key %r)", copy.key)
         return due

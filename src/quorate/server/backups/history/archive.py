@@ -107,7 +107,7 @@ class _InFolder:
         with raise_os_errors_as(CallerError, f"cannot read {self._path / folder}"):
             try:
                 return sorted(file.name for file in (self._path / folder).iterdir())
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return []
 
     def pieces(self, folder: str, name: str) -> Iterator[bytes]:

@@ -58,7 +58,7 @@ class SegmentReader:
                 yield from map(_decode_step, read_segment(self._scratch / segment.name))
             except FileNotFoundError:
                 raise DamagedRecord(f"the segment {segment.name} is missing") from None
-            except (NotAuthentic, DamagedRecord, msgspec.DecodeError):
+            except NotAuthentic, DamagedRecord, msgspec.DecodeError:
                 raise DamagedRecord(f"the segment {segment.name} is damaged") from None
 
     def close(self) -> None:
