@@ -297,7 +297,7 @@ class HttpConnection(web.RequestHandler):
     ) -> tuple[web.StreamResponse, bool]:
         self.presence.on_reply(self._server.clock.monotonic_ms(), not self._messages)
         resp, is_lost = await super().finish_response(request, resp, start_time)
-        if is_lost and self._has_input_ended:
+        if is_lost:  # A write can fail before the event loop has reported the end of the input.
             is_lost = not self._outlive_socket()
         if not self._messages:
             self._last_body = None
