@@ -2,7 +2,7 @@
 
 - `field_cache.h` makes requests faster. With that file empty, put, get, SET and HSET need 11 to 15% more instructions
   in 0.12.0 (`python -m benchmarks.request_cost.instructions --release PATH --only put,get,SET,HSET --requests 64`).
-- `throw_one_argument` corrects a fault on Python 3.12 and later.
+- `throw_one_argument` avoids a deprecated call.
 - `preserve_asts` and the joining of C files only shorten the compilation.
 
 A build's name depends only on the package's sources. After you change a patch, delete src/quorate/compiled.
@@ -121,7 +121,7 @@ def join_shims(shims: list[Extension]) -> list[Extension]:
 def throw_one_argument(runtime: Path) -> None:
     """Correct this build's copy of mypyc's runtime, which passes an exception to a coroutine as three arguments.
 
-    Python 3.12 deprecates that. Under `-W error`, a cancelled call of the asynchronous client would raise the warning.
+    Python deprecates that. Under `-W error`, a cancelled call of the asynchronous client would raise the warning.
     """
     deprecated = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
     text = runtime.read_text()

@@ -10,7 +10,6 @@ namespaces; without them the test is skipped, and the simulator still has the sa
 
 from __future__ import annotations
 
-import ctypes
 import os
 import socket
 import subprocess
@@ -42,7 +41,6 @@ pytestmark = pytest.mark.integration
 
 PASSWORD = "open"
 KEYS = 30
-CLONE_NEWNET = 0x40000000
 
 
 def ip(*arguments: str) -> None:
@@ -70,7 +68,7 @@ class Side:
         def enter() -> None:
             descriptor = os.open(f"/run/netns/{self.name}", os.O_RDONLY)
             try:
-                assert ctypes.CDLL(None, use_errno=True).setns(descriptor, CLONE_NEWNET) == 0
+                os.setns(descriptor, os.CLONE_NEWNET)
             finally:
                 os.close(descriptor)
 

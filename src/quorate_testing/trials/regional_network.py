@@ -21,9 +21,9 @@ import multiprocessing
 import os
 import re
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from ctypes import CDLL, get_errno
 from itertools import combinations
 from math import inf
 from multiprocessing.connection import Connection
@@ -37,7 +37,6 @@ from quorate_testing.trials.switch import Switch
 
 DELAY_MS_MAX: Final = 10_000
 _DELAY_PATTERN: Final = re.compile(r"(\w+)-(\w+)=(\d+(?:\.\d+)?)")
-_CLONE_NEWNET: Final = 0x40000000
 Delays = dict[tuple[str, str], float]
 """One-way latency in milliseconds, by (region, region). Each pair appears once, in the order of the regions."""
 
@@ -219,6 +218,5 @@ async def _wait_until_closed(pipe: Connection) -> None:
 
 
 def _enter_namespace(namespace: int) -> None:
-    """Enter a network namespace. `os.setns` would do this, but needs Python 3.12."""
-    if CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
-        raise OSError(get_errno(), "cannot enter a network namespace")
+    if sys.platform == "linux":  # For type checks on macOS. Network namespaces need Linux anyway.
+        os.setns(namespace, os.CLONE_NEWNET)

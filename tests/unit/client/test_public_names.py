@@ -85,7 +85,7 @@ def test_the_synchronous_classes_can_be_subclassed() -> None:
 
 
 def test_synchronous_methods_do_not_look_asynchronous() -> None:
-    # `Mock` makes this check since Python 3.12.
+    # `Mock` makes this check.
     assert not inspect.iscoroutinefunction(inspect.unwrap(quorate.Bucket.delete))
     assert not isinstance(mock.Mock(spec=quorate.Bucket).delete, mock.AsyncMock)
     assert typing.get_type_hints(quorate.Bucket.keys)["return"] == Iterator[str]
