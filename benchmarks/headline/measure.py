@@ -9,12 +9,11 @@
     tables    DynamoDB's API with 32 connections, synced and unsynced, beside dynalite, which does not sync
 
 The methods are those of `throughput.py`, `latency.py`, `goodput.py`, `job_queues.py` and `dynamodb.py`. The first run
-also installs the peers. That needs Go 1.26, micromamba and npm, and for Cassandra Java 17 and Maven. Cassandra is
+also installs the peers. That needs Go 1.27, micromamba and npm, and for Cassandra Maven. Cassandra is
 measured once its rates have stopped rising, which takes 5 to 30 minutes for each of its two starts.
 
 It refuses to run uncompiled. It checks that the cores are quiet before and after each part, but cannot notice other
-work during one. Use an optimised Python, such as Debian's: in a fresh clone, run
-`make headline PYTHON=/usr/bin/python3`.
+work during one. Use an optimised Python, such as conda-forge's.
 
 The results go to build/headline after each part. A run of all parts also writes them into README.md and
 docs/internals/performance.md.

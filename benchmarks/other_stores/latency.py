@@ -9,7 +9,7 @@ All clusters stay up, and take turns at each rate. The percentiles are those of 
 *overloaded* at a rate if a request fails or its median exceeds 100 ms. Then it skips the higher rates of that round.
 The results leave out a rate at which it was overloaded in most rounds. Otherwise, failed requests count as 10 s.
 
-`stores.py` has the settings. The first run installs the other stores, and needs Go 1.26 and micromamba.
+`stores.py` has the settings. The first run installs the other stores, and needs Go 1.27 and micromamba.
 """
 
 from __future__ import annotations

@@ -32,6 +32,8 @@ START_TIMEOUT_S = 300
 Command = list[str | Path]
 REDIS_PACKAGE = "redis-server=8.8.0=h9a70dda_0"
 REDIS_SHA256 = "5b3e688329464e616cb933e24486ddb267390a742d37a4a72be98ddf586f51a7"
+CASSANDRA_JAVA = "openjdk=17"
+"""The latest Java that Cassandra 5.0 supports."""
 CASSANDRA_SHA256 = "468f1f52b1fd9d223b1dd529b835ea84bd6d829058fdca673365f144021cc69f"
 """The checksum of all of Cassandra's files together."""
 BUCKETS = {"bench": "conflicts=siblings", "consistent": "conflicts=none", "unsynced": "durability=os"}
@@ -70,9 +72,9 @@ class Cluster(NamedTuple):
 
 def install(stores: list[str]) -> None:
     """Build or download the load generator and the `stores`, unless they are in `INSTALL_FOLDER`."""
-    for tool in ("go", "micromamba", *(("java", "mvn") if "cassandra" in stores else ())):
+    for tool in ("go", "micromamba", *(("mvn",) if "cassandra" in stores else ())):
         if shutil.which(tool) is None:
-            raise SystemExit(f"Install '{tool}'. You need Go 1.26 and micromamba, and for Cassandra Java 17 and Maven.")
+            raise SystemExit(f"Install '{tool}'. You need Go 1.27 and micromamba, and for Cassandra Maven.")
     INSTALL_FOLDER.mkdir(parents=True, exist_ok=True)
     for program, package in (("load", "."), ("etcd", "go.etcd.io/etcd/server/v3")):
         subprocess.run(
@@ -81,14 +83,17 @@ def install(stores: list[str]) -> None:
             check=True,
         )
     redis = INSTALL_FOLDER / "redis"  # Cassandra uses this package's memory allocator too.
-    if not redis.exists():
-        subprocess.run(
-            ["micromamba", "create", "-q", "-y", "-p", redis, "-c", "conda-forge", REDIS_PACKAGE], check=True
-        )
+    install_from_conda(redis, REDIS_PACKAGE)
     (package_file,) = (redis / "conda-meta").glob("redis-server-*.json")
     check_checksum(redis, json.loads(package_file.read_text())["sha256"], REDIS_SHA256)
     if "cassandra" in stores:
+        install_from_conda(INSTALL_FOLDER / "java", CASSANDRA_JAVA)
         install_cassandra(INSTALL_FOLDER / "cassandra")
+
+
+def install_from_conda(folder: Path, package: str) -> None:
+    if not folder.exists():
+        subprocess.run(["micromamba", "create", "-q", "-y", "-p", folder, "-c", "conda-forge", package], check=True)
 
 
 def install_cassandra(libraries: Path) -> None:
@@ -195,7 +200,8 @@ def start_cassandra(folder: Path, stack: ExitStack, count: int, *, is_synced: bo
             "logback.configurationFile": data / "logback.xml",
             "cassandra-foreground": "yes",
         }
-        command: Command = ["java", *options, *(f"-D{name}={value}" for name, value in properties.items())]
+        command: Command = [INSTALL_FOLDER / "java" / "bin" / "java", *options]
+        command += [f"-D{name}={value}" for name, value in properties.items()]
         command += ["-cp", f"{libraries}/*", "org.apache.cassandra.service.CassandraDaemon"]
         processes.append(
             start_process(command, data, stack, preload=str(INSTALL_FOLDER / "redis" / "lib" / "libjemalloc.so.2"))

@@ -2,8 +2,8 @@
 
     python -m benchmarks.other_stores.throughput [--rounds 3] [--seconds 3] [--concurrency 64 1] [--value-bytes 1000]
 
-The first run installs the other stores in ~/.cache/quorate-peers. It needs Go 1.26 and micromamba, and for
-Cassandra Java 17 and Maven.
+The first run installs the other stores in ~/.cache/quorate-peers. It needs Go 1.27 and micromamba, and for
+Cassandra Maven.
 
 All clusters start first, one after the other, and stay up. Cassandra is warmed up until its rate stops rising. Each
 store then runs with each node pinned to one core if that makes its puts faster. In each round, one load generator

@@ -48,7 +48,7 @@ def build_generator(folder: Path) -> Path:
     try:
         subprocess.run(["go", "build", "-buildvcs=false", "-o", program, "."], cwd=HERE / "crowd", check=True)
     except FileNotFoundError:
-        raise SystemExit("Install Go 1.26, which builds the load generator.") from None
+        raise SystemExit("Install Go 1.27, which builds the load generator.") from None
     return program
 
 
