@@ -1,6 +1,6 @@
 """Builds the hosts' file systems in build/vm. This is the only part of `make vm` that uses the network.
 
-    debian/     a minimal system with a kernel, built once
+    debian/     a minimal system with a kernel and Python, built once
     previous/   debian/ with the last release, installed from its sources
     current/    debian/ with this checkout, installed from a wheel
     clone/      what a host needs of this checkout: deploy/, requirements/ and the wheel in dist/
@@ -26,11 +26,9 @@ from tests.vm.manual import block
 FOLDER = ROOT / "build" / "vm"
 DEBIAN = FOLDER / "debian"
 CLONE = FOLDER / "clone"
-PACKAGES = (
-    "systemd-sysv,udev,dbus,linux-image-cloud-amd64,tiny-initramfs,python3-venv,openssh-server,openssl,curl,rsync,sudo"
-)
-PYTHON = "3.11"
-"""The version that Debian 12 has."""
+PACKAGES = "systemd-sysv,udev,dbus,linux-image-cloud-amd64,tiny-initramfs,openssh-server,openssl,curl,rsync,sudo"
+INSTALL_PYTHON, ADD_PYTHON_TO_PATH = block("hosts", "micromamba").splitlines()
+INSTALLATION = f"{ADD_PYTHON_TO_PATH}\n{block('hosts', 'pip install .')}"
 PACKAGE_BY_PROGRAM = {
     "mmdebstrap": "mmdebstrap",
     "qemu-system-x86_64": "qemu-system-x86",
@@ -65,6 +63,9 @@ def build_once(root: Path, inputs: str, build: Callable[[Path], None]) -> None:
 
 def build_debian(root: Path) -> None:
     run("mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", f"--include={PACKAGES}", "bookworm", root)
+    command = INSTALL_PYTHON.split()
+    at = command.index("--prefix") + 1
+    run(*command[:at], f"{root}{command[at]}", "--relocate-prefix", *command[at:], "--always-copy", "--quiet")
     run_inside(
         root, "/", "mktirfs -o /virtio.img -m no -M no --include-modules=virtio_pci,virtio_blk $(ls /lib/modules)"
     )
@@ -74,8 +75,7 @@ def build_clone() -> None:
     shutil.rmtree(CLONE, ignore_errors=True)
     for name in ("deploy", "requirements"):
         shutil.copytree(ROOT / name, CLONE / name)
-    is_compiled = COMPILED and sys.version.startswith(f"{PYTHON}.")
-    environment = {**os.environ, "QUORATE_COMPILE": "1" if is_compiled else "0"}
+    environment = {**os.environ, "QUORATE_COMPILE": "1" if COMPILED else "0"}
     run(*PIP, "wheel", "--no-build-isolation", "--no-deps", "--wheel-dir", CLONE / "dist", ROOT, env=environment)
 
 
@@ -83,7 +83,7 @@ def download_packages(folder: Path) -> None:
     """Download what both versions need. On the hosts, this folder takes the place of the package index."""
     folder.mkdir()
     (folder / "previous.txt").write_bytes(git("show", f"{PREVIOUS.commit}:requirements/runtime.txt"))
-    download = [*PIP, "download", "--no-deps", "--only-binary=:all:", "--python-version", PYTHON, "--dest", folder]
+    download = [*PIP, "download", "--no-deps", "--only-binary=:all:", "--dest", folder]
     run(*download, "setuptools")
     lock_files = {file.read_text(): file for file in (folder / "previous.txt", ROOT / "requirements/runtime.txt")}
     for file in lock_files.values():
@@ -115,27 +115,29 @@ def build_previous(root: Path) -> None:
     copy_debian(root)
     (root / "root/previous").mkdir()
     run("tar", "-x", "-C", root / "root/previous", input=git("archive", PREVIOUS.commit))
-    run_inside(root, "/root/previous", block("hosts", "pip install ."))
+    run_inside(root, "/root/previous", INSTALLATION)
 
 
 def wheel_installation() -> str:
     """The manual's installation, with its command for a wheel."""
-    return block("hosts", "pip install .").replace("/opt/quorate/bin/pip install .\n", block("hosts", "--find-links"))
+    return INSTALLATION.replace("/opt/quorate/bin/pip install .\n", block("hosts", "--find-links"))
 
 
 def main() -> None:
     missing = [package for program, package in PACKAGE_BY_PROGRAM.items() if not shutil.which(program)]
-    if missing or os.geteuid():
-        sys.exit(f"make vm needs root on Linux for x86-64, and: apt install {' '.join(PACKAGE_BY_PROGRAM.values())}")
+    if missing or not shutil.which("micromamba") or os.geteuid():
+        packages = " ".join(PACKAGE_BY_PROGRAM.values())
+        sys.exit(f"make vm needs root on Linux for x86-64, micromamba, and: apt install {packages}")
     FOLDER.mkdir(parents=True, exist_ok=True)
     locked = PREVIOUS.commit + (ROOT / "requirements/runtime.txt").read_text()
     build_once(FOLDER / "packages", locked, download_packages)
     build_clone()
-    build_once(DEBIAN, PACKAGES, build_debian)
-    build_once(FOLDER / "current", PACKAGES + locked, copy_debian)
+    system = PACKAGES + INSTALL_PYTHON
+    build_once(DEBIAN, system, build_debian)
+    build_once(FOLDER / "current", system + locked, copy_debian)
     copy_tree(CLONE, FOLDER / "current/root/quorate")
     run_inside(FOLDER / "current", "/root/quorate", wheel_installation())
-    build_once(FOLDER / "previous", PACKAGES + locked + block("hosts", "pip install ."), build_previous)
+    build_once(FOLDER / "previous", system + locked + INSTALLATION, build_previous)
     copy_tree(CLONE, FOLDER / "previous/root/quorate")
 
 
