@@ -14,11 +14,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0} # The tests install earlier releases from the history.
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with: {python-version-file: .python-version}
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v7
+        with: {node-version: 26}
+      - uses: mamba-org/setup-micromamba@v3
       # Without root, the tests of partitions, full disks and containers would be skipped.
       - run: sudo --preserve-env --set-home env "PATH=$PATH" .ci/run
 
@@ -26,9 +28,9 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: {fetch-depth: 0}
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with: {python-version-file: .python-version}
       # Without CI, a test is skipped if it needs a program that only .ci/run installs.
       - run: env -u CI make static test

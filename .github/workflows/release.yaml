@@ -17,20 +17,18 @@ jobs:
     strategy:
       matrix:
         os: [ubuntu-24.04, ubuntu-24.04-arm]
-        python: ["3.14"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
+        with: {python-version-file: .python-version}
       - run: make release-wheels
       - name: Check that the compiled wheel has the tag's version, and a platform that PyPI accepts
         run: ls dist/quorate-"${GITHUB_REF_NAME#v}"-cp*-manylinux*.whl
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
-          name: wheels-${{ matrix.os }}-${{ matrix.python }}
+          name: wheels-${{ matrix.os }}
           path: dist/*.whl
 
   image-and-chart:
@@ -38,14 +36,14 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: |
           version=${GITHUB_REF_NAME#v}
           docker build --tag "quorate:$version" --file deploy/Containerfile .
           docker run --rm "quorate:$version" --version
           helm package deploy/helm --version "$version" --app-version "$version" --destination dist
           docker save --output "dist/quorate-$version-image.tar" "quorate:$version"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-and-chart
           path: dist/
