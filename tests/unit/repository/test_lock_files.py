@@ -65,6 +65,11 @@ def test_each_lock_file_includes_the_dependencies_of_its_packages(name: str) -> 
                 )
 
 
+def test_the_locked_packages_can_encrypt_backups() -> None:
+    """Otherwise the tests of encryption would only be skipped."""
+    assert max(int(version.split(".")[0]) for version in read_lock_file("runtime")["cryptography"]) >= 50
+
+
 def test_runtime_dependencies_are_not_pinned_for_applications() -> None:
     requirements = [Requirement(text) for text in PROJECT_METADATA["dependencies"]]
     without_range = [one.name for one in requirements if ">=" not in {part.operator for part in one.specifier}]
