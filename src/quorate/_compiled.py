@@ -103,6 +103,7 @@ CONSTANTS: Final = (
     "quorate/node/queries/indexes/builds.py",
     "quorate/node/queries/listing/messages.py",
     "quorate/replica/registers/messages.py",
+    "quorate/replica/registers/record_edits.py",
     "quorate/storage/element_types.py",
     "quorate/values/collections/merge.py",
     "quorate/values/crdt/messages.py",
