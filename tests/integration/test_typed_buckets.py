@@ -200,7 +200,7 @@ def test_a_buckets_value_type_applies_in_transactions_queries_feeds_and_maps(sha
                 db.bucket("everywhere", **wrong)
         with pytest.raises(CallerError, match="Bucket"):
             db.transaction(lambda tx: tx.bucket(carts))
-    assert quorate.aio.TypedBucket[Cart].__origin__ is quorate.aio.Bucket[Cart].__origin__
+    assert quorate.aio.TypedBucket[Cart].__value__.__origin__ is quorate.aio.Bucket[Cart].__origin__
 
 
 TYPED_PROGRAM = """

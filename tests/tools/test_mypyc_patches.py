@@ -28,7 +28,7 @@ def build(monkeypatch, tmp_path):
 def test_the_patches_apply_to_the_installed_mypyc(tmp_path):
     package = Package(tmp_path / "src")
     (package.path / "one.py").write_text(
-        "UNIT = 1j\ndef read(number: complex) -> object:\n    return number.real, UNIT\n"
+        "UNIT = 1j\ndef read(number: complex) -> object:\n    return number.__doc__, UNIT\n"
     )
     shutil.copy(SETUP, tmp_path)
     shutil.copytree(TOOLS, tmp_path / "tools")
