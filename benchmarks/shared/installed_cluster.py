@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import shutil
 import signal
 import subprocess
@@ -13,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from benchmarks.shared.local_nodes import WAIT_S, free_base_port
-from quorate_testing.processes import NodeProcess
+from quorate_testing.processes import NodeProcess, wait_until_gone
 
 
 class InstalledCluster:
@@ -57,10 +56,9 @@ class InstalledCluster:
 
     def destroy_node(self, name: str) -> None:
         """Kill a node that `quorate up` has started, and delete its data."""
-        exited = os.pidfd_open(self._pids[name])
-        os.kill(self._pids.pop(name), signal.SIGKILL)
-        select.select([exited], [], [])
-        os.close(exited)
+        pid = self._pids.pop(name)
+        os.kill(pid, signal.SIGKILL)
+        wait_until_gone(pid)
         shutil.rmtree(self._path / name)
 
     def _peer_address(self, number: int) -> str:

@@ -12,6 +12,7 @@ import signal
 import socket
 import subprocess
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
 from pathlib import Path
@@ -282,3 +283,13 @@ def _is_free(port: int) -> bool:
 def _pipe() -> tuple[BinaryIO, BinaryIO]:
     reading, writing = os.pipe()
     return os.fdopen(reading, "rb"), os.fdopen(writing, "wb")
+
+
+def wait_until_gone(pid: int) -> None:
+    """Wait until a process has exited. It need not be a child. Not every build of Python has `os.pidfd_open`."""
+    ends_s = time.monotonic() + WAIT_S
+    # Z: it has ended, and its parent has not waited for it. With "l", its other threads still hold its files.
+    while (state := subprocess.getoutput(f"ps -o stat= -p {pid}").strip()) and (state[0] != "Z" or "l" in state):
+        if time.monotonic() > ends_s:
+            raise LaunchError(f"process {pid} is still there after {WAIT_S:.0f} s")
+        time.sleep(0.02)

@@ -26,7 +26,8 @@ from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.cli.connections.link import Link
 from quorate.interface.calls.reports import ShowStatus
 from quorate.interface.reports.documents import hints_document
-from tests.integration.running_up import UpProcess, wait_until_gone
+from quorate_testing.processes import wait_until_gone
+from tests.integration.running_up import UpProcess
 from tests.support.clusters.table_cluster import TABLE, definition, item
 from tests.support.disks.loop_disk import LoopDisk, loop_disk
 from tests.support.processes.boto_clients import BOTO_SESSION

@@ -17,7 +17,8 @@ from typing import Any
 import pytest
 
 from quorate.cli.exit_codes import UNAVAILABLE
-from tests.integration.running_up import UpProcess, wait_until_gone
+from quorate_testing.processes import wait_until_gone
+from tests.integration.running_up import UpProcess
 from tests.support.processes.cluster import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, free_base_port, run_cli
 from tests.support.processes.patience import run_patiently
 from tests.support.processes.settled import eventually

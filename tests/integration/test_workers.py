@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from quorate.cli.nodes.local_cluster import base_port
-from tests.integration.running_up import UpProcess, wait_until_gone
+from quorate_testing.processes import wait_until_gone
+from tests.integration.running_up import UpProcess
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, QUORATE, MakeCluster, NodeProcess, free_base_port, run_cli
 from tests.support.processes.patience import make_patient, run_patiently
 from tests.support.processes.settled import eventually

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.running_up import UpProcess, wait_until_gone
+from quorate_testing.processes import wait_until_gone
+from tests.integration.running_up import UpProcess
 from tests.support.processes.cluster import free_base_port
 from tests.support.processes.patience import run_patiently
 

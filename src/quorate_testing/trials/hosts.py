@@ -6,13 +6,11 @@ Each host has a network namespace, and uses the standard ports there.
 from __future__ import annotations
 
 import asyncio
-import multiprocessing.connection
 import os
 import secrets
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -21,7 +19,7 @@ from typing import Final
 
 from quorate._process import quorate_command
 from quorate.adapters.storage.high_water_mark import high_water_mark_file
-from quorate_testing.processes import LaunchError
+from quorate_testing.processes import LaunchError, wait_until_gone
 from quorate_testing.trials.namespaces import Namespaces
 
 RECOVERY_S: Final = 300.0
@@ -88,15 +86,10 @@ class Host:
 
     def kill(self) -> None:
         """Kill all processes, and wait for each. On busy cores, a killed worker can keep its ports for seconds."""
-        handles: list[int] = []
-        for pid in self._pids():
-            if sys.platform == "linux":  # For type checks on macOS. Network namespaces need Linux anyway.
-                with suppress(ProcessLookupError):
-                    handles.append(os.pidfd_open(pid))
+        pids = self._pids()
         self.signal_all(signal.SIGKILL)
-        for handle in handles:
-            multiprocessing.connection.wait([handle], RECOVERY_S)
-            os.close(handle)
+        for pid in pids:
+            wait_until_gone(pid)
         if self._process is not None:
             self._process.wait(RECOVERY_S)
 
