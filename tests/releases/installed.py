@@ -19,6 +19,16 @@ from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
 INSTALLATIONS_FOLDER = Path(os.environ.get("QUORATE_RELEASES", ROOT / "build" / "releases"))
+MEMFD_MODULE = """
+import os
+
+if not hasattr(os, "memfd_create"):
+    import ctypes
+
+    os.MFD_CLOEXEC = 1
+    os.memfd_create = lambda name, flags: ctypes.CDLL(None).memfd_create(name.encode(), flags)
+"""
+"""The second release needs this function, which conda-forge's Python lacks."""
 
 
 @dataclass(frozen=True)
@@ -110,7 +120,8 @@ def _missing_dependencies(folder: Path, project) -> list[str]:
 def _link_sources(release: Release, project, shared: str) -> None:
     """Make an editable installation of `release` by hand: write its source path, its metadata and its command."""
     (packages,) = release.source.glob(".venv/lib/*/site-packages")
-    (packages / "quorate.pth").write_text(f"{release.source / 'src'}\n{shared}\n")
+    (packages / "memfd.py").write_text(MEMFD_MODULE)
+    (packages / "quorate.pth").write_text(f"{release.source / 'src'}\n{shared}\nimport memfd\n")
     (version,) = re.findall(r'^__version__ = "(.+)"', (release.source / "src/quorate/__init__.py").read_text(), re.M)
     metadata = packages / f"quorate-{version}.dist-info"
     metadata.mkdir()
