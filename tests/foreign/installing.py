@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from functools import cache
 from pathlib import Path
 
 from tests.support.project.programs import require_programs, stop_for_missing
@@ -18,7 +19,7 @@ from tests.support.project.programs import require_programs, stop_for_missing
 _INSTALL_FOLDER = Path(__file__).parents[2] / "build" / "foreign"
 _CANNOT_CONNECT = ("connection broken", "ENOTFOUND", "EAI_AGAIN", "ECONNREFUSED", "ECONNRESET", "ETIMEDOUT")
 """What pip and npm write if they cannot connect."""
-_NPM_BEFORE = "2026-12-20"
+_NPM_BEFORE = "2027-01-08"
 """npm resolves indirect dependencies as of this date."""
 _TIMEOUT_S = 250
 _unreachable: set[str] = set()
@@ -57,14 +58,19 @@ def install_packages(packages: str, *, for_node: bool) -> Path:
     return folder
 
 
+@cache
+def java_class_path(folder: Path) -> str:
+    """Install the libraries of the `pom.xml` in this folder, and return their paths."""
+    with tempfile.NamedTemporaryFile() as file:
+        goals = ["enforcer:enforce", "dependency:build-classpath"]
+        done = _run_command("mvn", "-q", "-B", "-f", str(folder), *goals, f"-Dmdep.outputFile={file.name}")
+        assert done.returncode == 0, done.stdout
+        return Path(file.name).read_text()
+
+
 def java_command(folder: Path) -> list[str]:
     """The start of a command that runs a Java program with the libraries of the `pom.xml` in this folder."""
-    with tempfile.NamedTemporaryFile() as file:
-        done = _run_command(
-            "mvn", "-q", "-B", "-f", str(folder), "dependency:build-classpath", f"-Dmdep.outputFile={file.name}"
-        )
-        assert done.returncode == 0, done.stdout
-        return ["java", "-XX:TieredStopAtLevel=1", "-cp", Path(file.name).read_text()]
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", java_class_path(folder)]
 
 
 def _run_installer(installer: str, *command: str) -> None:

@@ -26,7 +26,7 @@ _ERROR_LINE_PATTERN = re.compile(r"^.*(?:\bERROR\b|\bCRITICAL\b|Error\b|Exceptio
 
 
 def bullmq_command() -> list[str]:
-    folder = install_packages("bullmq@6.9.0 ioredis@5.11.1", for_node=True)
+    folder = install_packages("bullmq@6.9.14 ioredis@6.2.0", for_node=True)
     # Node.js looks for modules beside the program.
     return ["node", str(shutil.copy(PROGRAMS / "bullmq_jobs.mjs", folder))]
 

@@ -40,24 +40,24 @@ LISTS = "lists need a conflicts=none bucket"
 WITHOUT_CONFLICTS = (SET_NX, SCRIPT, LISTS, WATCH_REFUSAL)
 """Refusals that do not occur in `conflicts=none` buckets."""
 
-DJANGO_PACKAGES = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
+DJANGO_PACKAGES = "Django==6.1.4 asgiref==3.14.1 sqlparse==0.6.1 redis==8.2.1 "
 DJANGO_REDIS = DJANGO_PACKAGES + "django-redis==7.0.0"
 CELERY_PACKAGES = (
     "celery==5.7.0 amqp==5.4.2 billiard==4.3.2 click-didyoumean==0.3.1 click-plugins==1.1.1.2 "
-    "click-repl==0.4.1 click==8.5.1 kombu==5.7.0 packaging==26.3 prompt_toolkit==3.0.53 "
+    "click-repl==0.4.1 click==8.5.1 kombu==5.7.0 prompt_toolkit==3.0.53 "
     "python-dateutil==2.9.0.post0 redis==8.2.1 six==1.17.0 typing_extensions==4.16.0 tzlocal==5.4.5 vine==5.1.0 "
-    "wcwidth==0.9.6"
+    "wcwidth==0.9.7"
 )
 _FLASK_PACKAGES = (
     "Flask==3.1.3 blinker==1.9.0 cachelib==0.17.2 click==8.5.1 itsdangerous==2.2.0 Jinja2==3.1.6 MarkupSafe==3.0.4 "
     "Werkzeug==3.1.9 redis==8.2.1 "
 )
 _STARLETTE_PACKAGES = (
-    "starlette==1.11.2 anyio==4.16.0 certifi==2026.10.19.post1 h11==0.16.0 httpcore==1.0.9 httpx==0.29.0 idna==3.22 "
+    "starlette==1.11.2 anyio==4.17.0 certifi==2026.10.19.post1 h11==0.16.0 httpcore==1.0.9 httpx==0.29.0 idna==3.22 "
     "typing_extensions==4.16.0 "
 )
 _PYDANTIC_PACKAGES = (
-    "pydantic==2.14.4 annotated-types==0.8.0 click==8.5.1 pydantic_core==2.50.5 typing-inspection==0.4.5 "
+    "pydantic==2.14.4 annotated-types==0.9.0 click==8.5.1 pydantic_core==2.50.5 typing-inspection==0.4.5 "
     "typing_extensions==4.16.0 "
 )
 
@@ -86,9 +86,9 @@ TESTED_SOFTWARE = [
         "fastapi_cache.py",
         _STARLETTE_PACKAGES
         + _PYDANTIC_PACKAGES
-        + "fastapi-cache2==0.2.2 annotated-doc==0.0.7 fastapi==0.168.3 Jinja2==3.1.6 MarkupSafe==3.0.4 "
+        + "fastapi-cache2==0.2.2 annotated-doc==0.0.7 fastapi==0.171.0 Jinja2==3.1.6 MarkupSafe==3.0.4 "
         "opentelemetry-api==1.46.2 pendulum==3.3.0 "
-        "python-dateutil==4.0.0 redis==4.6.0 tzdata==2026.6 uvicorn==0.58.0",
+        "python-dateutil==4.0.0 redis==4.6.0 tzdata==2026.6 uvicorn==0.59.1",
         {"test_clear": SCRIPT},
     ),
     Software(
@@ -96,9 +96,9 @@ TESTED_SOFTWARE = [
         "redis_om.py",
         _PYDANTIC_PACKAGES
         + "redis-om==1.2.0 PyYAML==6.0.5 cffi==2.1.1 cryptography==51.0.1 hiredis==3.5.0 jsonpath-ng==1.18.0 "
-        "ml_dtypes==0.7.0 more-itertools==11.2.1 numpy==2.4.6 pycparser==3.12 pydantic-extra-types==2.11.1 "
-        "python-ulid==3.1.0 redis==8.2.1 redisvl==0.30.0 setuptools==84.2.1 tenacity==9.2.1 types-cffi==2.1.0.20261217 "
-        "types-pyOpenSSL==24.1.0.20240722 types-redis==4.6.0.20241004 types-setuptools==84.2.0.20261204",
+        "ml_dtypes==0.7.0 more-itertools==11.2.1 numpy==2.6.0 pycparser==3.13 pydantic-extra-types==2.11.1 "
+        "python-ulid==3.1.0 redis==8.2.1 redisvl==0.30.0 setuptools==84.2.1 tenacity==9.3.0 types-cffi==2.1.0.20261220 "
+        "types-pyOpenSSL==24.1.0.20240722 types-redis==4.6.0.20241004 types-setuptools==84.2.0.20261229",
     ),
     Software(
         "starsessions", "starsessions.py", _STARLETTE_PACKAGES + "starsessions==2.2.1 itsdangerous==2.2.0 redis==8.2.1"
@@ -106,7 +106,7 @@ TESTED_SOFTWARE = [
     Software(
         "Django Channels",
         "channels.py",
-        "channels_redis==4.3.0 channels==4.3.2 Django==5.2.20 asgiref==3.14.0 msgpack==1.2.4 redis==8.2.1 "
+        "channels_redis==4.3.0 channels==4.3.2 Django==6.1.4 asgiref==3.14.1 msgpack==1.2.4 redis==8.2.1 "
         "sqlparse==0.6.1",
         {"test_stored_messages": SCRIPT},
     ),
@@ -119,7 +119,7 @@ TESTED_SOFTWARE = [
     Software(
         "limits",
         "limits.py",
-        "limits==5.8.0 Deprecated==1.3.1 packaging==26.4 redis==8.2.1 typing_extensions==4.16.0 wrapt==2.5.2",
+        "limits==5.8.0 Deprecated==3.0.1 packaging==26.4 redis==8.2.1 typing_extensions==4.16.0 wrapt==2.5.2",
         {"test_moving_window": LISTS, "test_sliding_window": SCRIPT},
     ),
     Software(
@@ -138,17 +138,17 @@ TESTED_SOFTWARE = [
     Software(
         "connect-redis",
         "connect_redis.mjs",
-        "connect-redis@9.0.0 express-session@1.19.0 redis@5.12.5",
+        "connect-redis@11.0.0 express-session@1.19.0 redis@6.4.0",
     ),
-    Software("Keyv", "keyv.mjs", "keyv@5.6.0 @keyv/redis@5.1.6 @redis/client@5.12.5"),
+    Software("Keyv", "keyv.mjs", "keyv@6.3.0 @keyv/redis@6.3.0 @redis/client@6.4.0"),
     Software(
         "rate-limiter-flexible",
         "rate_limiter.mjs",
-        "rate-limiter-flexible@11.6.2 ioredis@5.11.1",
+        "rate-limiter-flexible@11.10.0 ioredis@6.2.0",
     ),
     Software(
         "Socket.IO",
         "socket_io.mjs",
-        "@socket.io/redis-adapter@8.3.0 socket.io@4.8.4 socket.io-client@4.8.4 redis@5.12.5",
+        "@socket.io/redis-adapter@8.3.0 socket.io@4.8.4 socket.io-client@4.8.4 redis@6.4.0",
     ),
 ]

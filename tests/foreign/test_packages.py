@@ -82,6 +82,13 @@ def test_a_package_installs_and_runs(repository, address, package, form):
         run(".venv/bin/python", "-c", SERVER_PROGRAM)
 
 
+@pytest.mark.needs("python3.15")
+def test_the_client_runs_on_a_python_that_is_too_new_for_the_server(repository, address):
+    run(UV, "venv", "--clear", "--python", "python3.15")
+    run(UV, "pip", "install", git_requirement(repository, "quorate-client"))
+    run(".venv/bin/python", "-W", "error", "app.py", address)
+
+
 def test_pyinstaller_bundles_the_client_without_options(repository, address):
     run(UV, "pip", "install", "pyinstaller==6.22.3", git_requirement(repository, "quorate-client"))
     run(".venv/bin/pyinstaller", "app.py")
@@ -90,7 +97,7 @@ def test_pyinstaller_bundles_the_client_without_options(repository, address):
 
 def test_the_client_outlasts_the_removal_of_the_server_as_a_development_dependency(repository, address):
     [documented] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/build/python.md").read_text(), re.DOTALL)
-    project = '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.11"\n'
+    project = '[project]\nname = "shop"\nversion = "1"\nrequires-python = ">=3.14"\n'
     Path("pyproject.toml").write_text(project + documented)
     run(UV, "add", git_requirement(repository, "quorate-client"))
     run(UV, "add", "--dev", git_requirement(repository, "quorate"))

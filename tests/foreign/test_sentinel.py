@@ -47,11 +47,11 @@ def python_command(packages: str, program: Path) -> Command:
 
 
 def node_redis_command() -> Command:
-    return ["node", shutil.copy(CLIENTS / "node_redis.mjs", install_packages("redis@5.12.5", for_node=True))]
+    return ["node", shutil.copy(CLIENTS / "node_redis.mjs", install_packages("redis@6.4.0", for_node=True))]
 
 
 def ioredis_command(program: str) -> Command:
-    return ["node", shutil.copy(CLIENTS / program, install_packages("ioredis@5.11.1", for_node=True))]
+    return ["node", shutil.copy(CLIENTS / program, install_packages("ioredis@6.2.0", for_node=True))]
 
 
 def make_test_case(name: str, command: Callable[[], Command], workers: int, *programs: str) -> object:

@@ -27,7 +27,7 @@ from tests.support.processes.cluster import ENVIRONMENT
 from tests.support.processes.free_ports import free_ports
 from tests.support.processes.settled import eventually
 
-_AZURITE = "azurite@3.35.0"  # Later versions need Node.js 22.
+_AZURITE = "azurite@3.38.0"
 _AZURE_ACCOUNT, _AZURE_KEY = "dummy", base64.b64encode(b"dummy-secret-key").decode()
 
 

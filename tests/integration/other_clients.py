@@ -22,6 +22,6 @@ def provide_ioredis(folder: Path) -> None:
     """Let the scripts in `folder` load ioredis. Only a release check installs it: other runs need it on `NODE_PATH`."""
     require_programs("node")
     if is_release_check():
-        (folder / "node_modules").symlink_to(install_packages("ioredis@5.11.1", for_node=True) / "node_modules")
+        (folder / "node_modules").symlink_to(install_packages("ioredis@6.2.0", for_node=True) / "node_modules")
     elif subprocess.run(["node", "-e", "require.resolve('ioredis')"], capture_output=True, check=False).returncode:
         pytest.skip("ioredis is not installed")

@@ -1,12 +1,7 @@
 // Redisson's RMapCache: listeners at every node get each event of a writer that uses Sentinel. The arguments are the
 // nodes' ports, and queues/pom.xml has the libraries.
 
-import java.util.HashSet;
-import java.util.List;
-import java.util.Set;
-import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.TimeUnit;
+import module java.base;
 import org.redisson.Redisson;
 import org.redisson.api.RMapCache;
 import org.redisson.api.map.event.EntryCreatedListener;
@@ -19,7 +14,7 @@ import org.redisson.config.Config;
 public class MapCache {
     static final BlockingQueue<String> events = new LinkedBlockingQueue<>();
 
-    public static void main(String[] ports) {
+    void main(String[] ports) {
         try {
             Config config = new Config().setMinCleanUpDelay(1).setMaxCleanUpDelay(1);
             var sentinels = config.useSentinelServers().setMasterName("mymaster");

@@ -23,7 +23,7 @@ from tests.support.processes.local_clusters import three_nodes
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
 HERE = Path(__file__).parent
-PYTHON_PACKAGES = "pynamodb==6.1.0 moto[dynamodb]==5.2.7 flask==3.1.3 flask-cors==6.0.5"
+PYTHON_PACKAGES = "pynamodb==6.1.0 moto[dynamodb]==5.2.7 flask==3.1.3 flask-cors==6.1.0"
 NODE_PACKAGES = "dynalite@4.0.0 electrodb@3.9.3 @aws-sdk/client-dynamodb@3"
 ENVIRONMENT = {
     **os.environ,

@@ -1,10 +1,7 @@
 // Redisson: each job runs under a lock, and checks that no other worker holds it.
 // tests/foreign/job_queues.py describes the arguments.
 
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.nio.file.StandardOpenOption;
-import java.util.Scanner;
+import module java.base;
 import org.redisson.Redisson;
 import org.redisson.api.RBlockingQueue;
 import org.redisson.api.RLock;
@@ -12,7 +9,7 @@ import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 
 public class RedissonJobs {
-    public static void main(String[] arguments) {
+    void main(String[] arguments) {
         try {
             Config config = new Config();
             String sentinels = System.getenv("JOBS_SENTINELS"), password = System.getenv("JOBS_PASSWORD");
@@ -33,9 +30,9 @@ public class RedissonJobs {
             for (Scanner lines = new Scanner(System.in); lines.hasNextLine(); ) {
                 try {
                     queue.add(lines.nextLine());
-                    System.out.println("accepted");
+                    IO.println("accepted");
                 } catch (RuntimeException error) {
-                    System.out.println("failed: " + error.getMessage());
+                    IO.println("failed: " + error.getMessage());
                 }
             }
             System.exit(0);

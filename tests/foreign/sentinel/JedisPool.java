@@ -1,14 +1,12 @@
 // Jedis. tests/foreign/test_sentinel.py describes the input and output.
 
-import java.util.Arrays;
-import java.util.Scanner;
-import java.util.stream.Collectors;
+import module java.base;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.JedisSentinelPool;
 
 public class JedisPool {
-    public static void main(String[] arguments) {
+    void main(String[] arguments) {
         var sentinels = Arrays.stream(System.getenv("JOBS_SENTINELS").split(",")).map(HostAndPort::from);
         var config = DefaultJedisClientConfig.builder().user(System.getenv("JOBS_USER")).password(System.getenv("JOBS_PASSWORD")).build();
         var pool = new JedisSentinelPool("mymaster", sentinels.collect(Collectors.toSet()), config, config);
@@ -16,9 +14,9 @@ public class JedisPool {
             String number = lines.nextLine();
             try (var client = pool.getResource()) {
                 client.set("app:jedis", number);
-                System.out.println(number.equals(client.get("app:jedis")) ? "accepted" : "wrong");
+                IO.println(number.equals(client.get("app:jedis")) ? "accepted" : "wrong");
             } catch (RuntimeException error) {
-                System.out.println("failed: " + error.toString().replace('\n', ' '));
+                IO.println("failed: " + error.toString().replace('\n', ' '));
             }
         }
     }

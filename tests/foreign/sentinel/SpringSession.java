@@ -1,9 +1,7 @@
 // Spring Session with Lettuce. tests/foreign/test_sentinel.py describes the input and output.
 
+import module java.base;
 import io.lettuce.core.ReadFrom;
-import java.time.Duration;
-import java.util.Scanner;
-import java.util.Set;
 import org.springframework.data.redis.connection.RedisSentinelConfiguration;
 import org.springframework.data.redis.connection.lettuce.LettuceClientConfiguration;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
@@ -14,7 +12,7 @@ import org.springframework.session.SessionRepository;
 import org.springframework.session.data.redis.RedisSessionRepository;
 
 public class SpringSession {
-    public static void main(String[] arguments) {
+    void main(String[] arguments) {
         var sentinels = new RedisSentinelConfiguration("mymaster", Set.of(System.getenv("JOBS_SENTINELS").split(",")));
         sentinels.setPassword(System.getenv("JOBS_PASSWORD"));
         sentinels.setSentinelPassword(System.getenv("JOBS_PASSWORD"));
@@ -43,9 +41,9 @@ public class SpringSession {
                 S session = sessions.findById(created.getId());
                 session.setAttribute("number", number);
                 sessions.save(session);
-                System.out.println(number.equals(sessions.findById(created.getId()).getAttribute("number")) ? "accepted" : "wrong");
+                IO.println(number.equals(sessions.findById(created.getId()).getAttribute("number")) ? "accepted" : "wrong");
             } catch (RuntimeException error) {
-                System.out.println("failed: " + error.toString().replace('\n', ' '));
+                IO.println("failed: " + error.toString().replace('\n', ' '));
             }
         }
     }

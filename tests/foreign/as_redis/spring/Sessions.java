@@ -1,12 +1,6 @@
 // Spring Session's indexed repository in three applications, each at its own node. The arguments are the nodes' ports.
 
-import java.time.Duration;
-import java.util.ArrayList;
-import java.util.List;
-import java.util.Set;
-import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.TimeUnit;
+import module java.base;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 import org.springframework.session.FindByIndexNameSessionRepository;
@@ -19,7 +13,7 @@ public class Sessions {
     static final BlockingQueue<String> events = new LinkedBlockingQueue<>();
     static final List<FindByIndexNameSessionRepository<Session>> repositories = new ArrayList<>();
 
-    public static void main(String[] ports) {
+    void main(String[] ports) {
         try {
             for (String port : ports) start(Integer.parseInt(port));
             String ann = create("ann", Duration.ofMinutes(30));
