@@ -87,6 +87,25 @@ def test_a_row_that_has_changed_is_not_deleted_or_replaced_until_it_is_shown(
     page.check_errors_and_requests(REFUSALS)
 
 
+def test_a_refusal_names_changes_of_consumer_groups_and_of_the_ttls_of_fields(page: Page, client: Any) -> None:
+    def refusal_after(name: str, line: str) -> str:
+        run_on(client, name, line)
+        return refusal(page, "entry-delete", "confirm-yes")
+
+    client.xadd("ordered:jobs", {"f": "old"}, "77-0")
+    page.open_key("ordered", "jobs")
+    assert "billing" in refusal_after("ordered:jobs", "XGROUP CREATE @ billing 0")
+    assert page.texts("#groups tbody th") == ["billing"]
+    assert "77-0" in refusal_after("ordered:jobs", "XREADGROUP GROUP billing worker STREAMS @ >")
+    assert "billing" in refusal_after("ordered:jobs", "XGROUP DESTROY @ billing")
+    assert "does not show" in refusal_after("ordered:jobs", "XSETID @ 99-0")
+    client.hset("ordered:login", "token", "1")
+    page.open_key("ordered", "login")
+    assert "token now expires" in refusal_after("ordered:login", f"HEXPIRE @ {HOUR_S} FIELDS 1 token")
+    assert client.exists("ordered:jobs", "ordered:login") == 2
+    page.check_errors_and_requests(REFUSALS)
+
+
 def test_text_that_was_typed_over_an_older_value_is_refused_after_a_redraw(page: Page, client: Any) -> None:
     client.hset("carts:session", mapping={"a": 1, "b": 1})
     page.open_key("carts", "session")

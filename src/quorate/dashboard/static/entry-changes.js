@@ -2,11 +2,12 @@
 
 import { counted, duration, number } from "./dom.js";
 import { contentOf, memberId, memberLabel, TYPES } from "./entry-types.js";
-import { shown } from "./names.js";
+import { escaped, shown } from "./names.js";
 
 const PREVIEW_LETTERS = 120;
 const MEMBERS_MAX = 3;
 const EXPIRY_TOLERANCE_MS = 5000; // An expiry is known only to within the duration of its read.
+const UNSEEN_CHANGE = "A client has written the same content again, or changed a part that this page does not show.";
 
 const equal = (one, other) => JSON.stringify(one) === JSON.stringify(other);
 const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
@@ -32,7 +33,6 @@ export function changesBetween(before, after, first = []) {
   if (before.type !== after.type)
     return [sentence(`it is now a ${after.type}${values.length ? `: ${values.join(", ")}` : ""}`)];
   const differs = (part) => !equal(before.siblings.map(part), after.siblings.map(part));
-  const [oldEnd, newEnd] = [before, after].map((one) => one.expiresAtMs ?? 0);
   return [
     differs(contentOf) &&
       (values.length > 1
@@ -45,25 +45,50 @@ export function changesBetween(before, after, first = []) {
     after.type !== "string" &&
       before.count !== after.count &&
       `${TYPES[after.type].counts.toLowerCase()}: ${number(after.count)} instead of ${number(before.count)}`,
-    Math.abs(oldEnd - newEnd) > EXPIRY_TOLERANCE_MS &&
-      (newEnd ? `it now expires ${expiryText(after)}` : "it no longer expires"),
+    ...groupChanges(before, after),
+    expiryChange("it", before, after),
   ]
     .filter(Boolean)
     .map(sentence);
 }
 
+/** How the TTL of a key or of a hash field has changed, if at all. */
+function expiryChange(subject, before, after) {
+  if (Math.abs((before.expiresAtMs ?? 0) - (after.expiresAtMs ?? 0)) <= EXPIRY_TOLERANCE_MS) return null;
+  return after.expiresAtMs ? `${subject} now expires ${expiryText(after)}` : `${subject} no longer expires`;
+}
+
+/** The first few results of `describe(old, now)` for two lists of rows. A row that one list lacks is undefined. */
+function rowChanges(lists, idOf, describe, first = []) {
+  const [old, now] = lists.map((rows) => new Map(rows.map((one) => [idOf(one), one])));
+  const changes = [...new Set([...first, ...now.keys(), ...old.keys()])]
+    .filter((id) => old.has(id) || now.has(id))
+    .map((id) => describe(old.get(id), now.get(id)))
+    .filter(Boolean);
+  const further = changes.length - MEMBERS_MAX;
+  return [...changes.slice(0, MEMBERS_MAX), further > 0 && `see ${counted(further, "more row")}`];
+}
+
 function memberChanges(before, after, first) {
-  const [old, now] = [before, after].map(({ members }) => new Map(members.map((one) => [memberId(one), one])));
-  const changed = [...new Set([...first, ...now.keys(), ...old.keys()])].filter(
-    (id) => !equal(old.get(id)?.value, now.get(id)?.value),
-  );
-  const describe = (id) => {
-    const label = memberLabel(after.type, now.get(id) ?? old.get(id));
-    if (!now.has(id)) return `${label} is ${after.members.length < after.count ? "no longer on this page" : "gone"}`;
-    return now.get(id).value === null ? `it now has ${label}` : `${label} is now ${preview(now.get(id).value)}`;
+  const describe = (old, now) => {
+    const label = memberLabel(after.type, now ?? old);
+    if (!now) return `${label} is ${after.members.length < after.count ? "no longer on this page" : "gone"}`;
+    if (equal(old?.value, now.value)) return expiryChange(label, old, now);
+    return now.value === null ? `it now has ${label}` : `${label} is now ${preview(now.value)}`;
   };
-  const further = changed.length - MEMBERS_MAX;
-  return [...changed.slice(0, MEMBERS_MAX).map(describe), further > 0 && `see ${counted(further, "more row")}`];
+  return rowChanges([before.members, after.members], memberId, describe, first);
+}
+
+function groupChanges(before, after) {
+  if (!before.groups || !after.groups) return [];
+  const progress = (group) => [group["last-delivered-id"], group.pending, group.consumers];
+  const describe = (old, now) => {
+    const label = `the consumer group ${preview((now ?? old).name)}`;
+    if (!old || !now) return now ? `it now has ${label}` : `${label} is gone`;
+    if (equal(progress(old), progress(now))) return null;
+    return `${label} is now at ${now["last-delivered-id"]}, with ${counted(now.consumers, "consumer")} and ${number(now.pending)} pending`;
+  };
+  return rowChanges([before.groups, after.groups], ({ name }) => escaped(name), describe);
 }
 
 /** Why the node has refused an edit of a key that exists, and what to do. `now` is shown already. */
@@ -73,9 +98,10 @@ export function refusalText(edit, seen, now, fieldIds) {
     return `Not done: ${memberLabel(now.type, edit)} exists already.${advice}`;
   }
   const isOnWholeKey = edit.action === "delete" || edit.action === "expire";
+  const changes = changesBetween(seen, now, fieldIds);
   return [
     "Not done: the key has changed since it was shown.",
-    ...changesBetween(seen, now, fieldIds),
+    ...(changes.length ? changes : [UNSEEN_CHANGE]),
     "Check the current version, and try again.",
     ...(isOnWholeKey ? ["For a key that keeps changing, use the Commands view."] : []),
   ].join(" ");

@@ -45,7 +45,7 @@ export function drawEntry(open, actions) {
           entry.type === "string"
             ? stringEditor(entry, editing)
             : memberEditor(entry, editing, pager(view, entry, actions.turnTo)),
-          entry.type === "stream" && groupsOf(entry.redis_name),
+          entry.type === "stream" && groupsOf(entry),
           ttlForm(entry, editing),
         ]
       : h("p", { class: "empty", id: "entry-absent" }, absence),

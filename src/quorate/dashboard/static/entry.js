@@ -10,6 +10,7 @@ import { hideReplicas, showReplicas } from "./entry-replicas.js";
 import { drawEntry } from "./entry-view.js";
 import { isBadBase64 } from "./fields.js";
 import { follow, isForbidden, refresh } from "./follow.js";
+import { readGroups } from "./groups.js";
 import { escaped, same, shown } from "./names.js";
 import { failureText } from "./outcome.js";
 
@@ -73,10 +74,14 @@ async function readPage(own, { after: first, text, reverse }) {
     const query = `&limit=${PAGE_ROWS - members.length}&contains=${escaped(text)}&reverse=${reverse}${after === null ? "" : `&after=${escaped(after)}`}`;
     const askedAtMs = Date.now();
     const entry = await get(entryPath(own.bucket, own.key) + query);
-    members.push(...entry.members);
+    const withExpiry = (one) => ({
+      ...one,
+      expiresAtMs: typeof one.ttl_ms === "number" ? askedAtMs + one.ttl_ms : null,
+    });
+    members.push(...entry.members.map(withExpiry));
     ({ after } = entry);
     if (!text || after === null || members.length >= PAGE_ROWS || count >= REQUESTS_MAX || own !== current)
-      return { ...entry, members, expiresAtMs: entry.ttl_ms === null ? null : askedAtMs + entry.ttl_ms };
+      return { ...withExpiry(entry), members, ...(entry.type === "stream" && (await readGroups(entry.redis_name))) };
     if (own.reading) byId("entry").querySelector("#member-search-go")?.replaceChildren("Searching …");
   }
 }

@@ -4,8 +4,15 @@ import { duration, h, number, show, table } from "./dom.js";
 import { shown } from "./names.js";
 import { call, fieldsOf } from "./redis.js";
 
-/** An element that fills itself with the groups of the stream that has this Redis name. */
-export function groupsOf(name) {
+/** Resolves to the `groups` of the stream that has this Redis name, or to a `groupsError`. */
+export const readGroups = (name) =>
+  call("XINFO", "GROUPS", name).then(
+    (found) => ({ groups: found.map(fieldsOf) }),
+    (groupsError) => ({ groupsError }),
+  );
+
+/** An element with the groups of a stream that was read with `readGroups`. */
+export function groupsOf({ redis_name: name, groups: found, groupsError }) {
   const [groups, consumers] = [h("table", { id: "groups" }), h("table", { id: "consumers" })];
   const element = h(
     "div",
@@ -32,46 +39,44 @@ export function groupsOf(name) {
         ),
       `${shown(group)} has no consumers.`,
     );
-  call("XINFO", "GROUPS", name)
-    .then((found) =>
-      table(
-        groups,
-        ["group", "lag", "pending", "consumers", "last delivered"],
-        found.map(fieldsOf).map((group, at) =>
+  if (groupsError) fail(groupsError);
+  else
+    table(
+      groups,
+      ["group", "lag", "pending", "consumers", "last delivered"],
+      found.map((group, at) =>
+        h(
+          "tr",
+          {},
           h(
-            "tr",
-            {},
+            "th",
+            { scope: "row", class: "clip mono" },
             h(
-              "th",
-              { scope: "row", class: "clip mono" },
-              h(
-                "button",
-                {
-                  type: "button",
-                  class: "link",
-                  id: `group-${at}`,
-                  on: { click: () => drawConsumers(group.name).catch(fail) },
-                },
-                shown(group.name),
-              ),
-            ),
-            h(
-              "td",
+              "button",
               {
-                class: "state",
-                data: { level: group.lag === 0 ? "good" : "warning" },
-                title: "Entries that the group has not read",
+                type: "button",
+                class: "link",
+                id: `group-${at}`,
+                on: { click: () => drawConsumers(group.name).catch(fail) },
               },
-              group.lag === null ? "unknown" : number(group.lag),
+              shown(group.name),
             ),
-            h("td", { title: "Entries that were read, but not acknowledged" }, number(group.pending)),
-            h("td", {}, number(group.consumers)),
-            h("td", { class: "mono" }, group["last-delivered-id"]),
           ),
+          h(
+            "td",
+            {
+              class: "state",
+              data: { level: group.lag === 0 ? "good" : "warning" },
+              title: "Entries that the group has not read",
+            },
+            group.lag === null ? "unknown" : number(group.lag),
+          ),
+          h("td", { title: "Entries that were read, but not acknowledged" }, number(group.pending)),
+          h("td", {}, number(group.consumers)),
+          h("td", { class: "mono" }, group["last-delivered-id"]),
         ),
-        "This stream has no consumer groups.",
       ),
-    )
-    .catch(fail);
+      "This stream has no consumer groups.",
+    );
   return element;
 }
