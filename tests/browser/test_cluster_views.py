@@ -34,7 +34,7 @@ def test_the_console_describes_a_membership_change_and_offers_abort_only_while_t
 def test_the_summary_gives_the_reason_why_a_host_is_not_ready(page: Page) -> None:
     judge = """const [members, done] = arguments;
         import("./health.js").then(({ judge }) =>
-          done(judge({ members }, {}, { defaults: { n: 1, r: 1, w: 1 }, buckets: [] }, true)))"""
+          done(judge({ members }, {}, { defaults: { n: 1, r: 1, w: 1 }, buckets: [] }, false)))"""
     report = {"state": "up", "not_ready_because": "a reason", "cannot_vote_because": "another"}
     page.open("cluster")
     summary = page.driver.execute_async_script(
@@ -47,7 +47,7 @@ def test_the_summary_gives_the_reason_why_a_host_is_not_ready(page: Page) -> Non
 def test_the_summary_names_overloaded_hosts_and_their_users(page: Page) -> None:
     judge = """const [members, done] = arguments;
         import("./health.js").then(({ judge }) =>
-          done(judge({ members }, {}, { defaults: { n: 1, r: 1, w: 1 }, buckets: [] }, true)))"""
+          done(judge({ members }, {}, { defaults: { n: 1, r: 1, w: 1 }, buckets: [] }, false)))"""
     overload = OverloadReport(is_overloaded=True, gave_up_per_s=20, users={"shop": 0.9}, addresses={"10.0.0.5": 1.0})
     report = {"state": "up", "overload": msgspec.to_builtins(overload)}
     members = [{"name": f"h1.{n}", "host": "h1", "report": report} for n in (1, 2)]
@@ -79,7 +79,7 @@ def test_the_cluster_summary_shows_that_a_node_was_killed(driver: Any, tmp_path:
         page.open()
         page.until(lambda: page.text("tile-nodes") == "3 of 3", "all nodes are up")
         page.until(lambda: page.attribute("health", "data-level") == "good", "a fresh cluster is green")
-        assert "one host" in page.text("health-findings")
+        assert "one machine" in page.text("health-findings")
         page.until(lambda: page.all("#local-n2-kill"), "the faults are offered")
         assert not page.all("#local-n1-kill"), "the page could not start its own node again"
         page.fill("locate-bucket", "carts")

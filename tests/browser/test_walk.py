@@ -12,6 +12,7 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
+from selenium.webdriver.support.wait import WebDriverWait
 
 from quorate.cli.connections.link import Link
 from tests.browser.browser import DEADLINE_S, Page
@@ -20,10 +21,11 @@ from tests.browser.guided_walk import has_next_step, shown_copies, take_step, wa
 from tests.integration.running_up import UpProcess
 from tests.support.processes.cluster import ENVIRONMENT, free_base_port, run_cli
 from tests.support.processes.settled import eventually
+from tests.support.project.sampling import first_of
 from tests.support.protocols.user_examples import basic_auth_header
 from tests.support.scenarios.network_reports import status_under
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs("chromium", "chromedriver")]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("chromium", "chromedriver")]
 
 CART = "guided-walk:cart"
 MARKUP = "<img src=x onerror=\"document.title='run'\">"
@@ -40,6 +42,11 @@ window.fetch = (url, options) => url.endsWith("/cluster/members")
   ? Promise.resolve(new Response('{"detail": "the list is unavailable"}', { status: 503 }))
   : fetched(url, options);
 window.restoreFetch = () => { window.fetch = fetched; };
+"""
+WAIT_FOR_POLLS = """
+let polls = 0;
+new MutationObserver(() => ++polls === 3 && arguments[0]())
+  .observe(document.getElementById("cluster-line"), { childList: true });
 """
 SKIP_A_MINUTE = "const now = performance.now.bind(performance); performance.now = () => now() + 60000"
 EXPLAIN = """
@@ -144,13 +151,14 @@ def states(page):
 
 @pytest.mark.parametrize(
     "options",
-    ["--nodes 3", "--nodes 5", "--nodes 3 --as-redis", "--nodes 2", "--nodes 3 --workers 2 --conflicts lww"],
+    first_of(["--nodes 3", "--nodes 5", "--nodes 3 --as-redis", "--nodes 2", "--nodes 3 --workers 2 --conflicts lww"]),
 )
 def test_every_step_of_the_walk_shows_what_the_nodes_hold(driver, tmp_path, options):
     with dashboard_of_up(driver, tmp_path, *options.split()) as (page, addresses):
         first = next(iter(addresses.values()))
         page.open()
         page.until(lambda: page.attribute("health", "data-level") == "good", "the cluster is healthy")
+        assert "one machine" in page.text("health-findings")
         driver.execute_script(RECORD_ALARMS)
         check_step(page, addresses, ["milk"])
         _, (far,) = check_step(page, addresses, ["milk"], ["milk"])
@@ -187,6 +195,7 @@ def test_every_step_of_the_walk_shows_what_the_nodes_hold(driver, tmp_path, opti
         page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("jq")
 @pytest.mark.parametrize("options", ["--nodes 3", "--nodes 2 --as-redis"])
 def test_each_shown_command_runs_in_a_new_shell_and_advances_the_walk(driver, tmp_path, options):
@@ -202,6 +211,7 @@ def test_each_shown_command_runs_in_a_new_shell_and_advances_the_walk(driver, tm
         assert not has_next_step(page)
 
 
+@pytest.mark.slow
 def test_the_walk_follows_steps_that_are_repeated_undone_or_reordered_in_a_terminal(page, terminal, shared_up):
     key, addresses = cart_key(page), shared_up[1]
     terminal(f"quorate put guided-walk {key} milk")
@@ -221,6 +231,7 @@ def test_the_walk_follows_steps_that_are_repeated_undone_or_reordered_in_a_termi
     take_step(page)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "command", "named"),
     [
@@ -240,6 +251,7 @@ def test_the_walk_names_a_change_that_ends_its_story_and_restarts(page, terminal
     wait_for_step(page, "Store")
 
 
+@pytest.mark.slow
 def test_the_walk_names_what_the_replicas_hold_at_a_cut_that_does_not_fit(page, terminal):
     take_steps(page, 4)
     terminal("quorate local cut n2")
@@ -248,6 +260,7 @@ def test_the_walk_names_what_the_replicas_hold_at_a_cut_that_does_not_fit(page, 
     wait_for_step(page, "Heal")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["kill", "pause"])
 def test_the_walk_offers_to_end_a_fault_that_is_not_its_own(page, terminal, action):
     page.driver.execute_script(RECORD_ALARMS)
@@ -259,6 +272,7 @@ def test_the_walk_offers_to_end_a_fault_that_is_not_its_own(page, terminal, acti
     assert page.driver.execute_script("return alarms") == []
 
 
+@pytest.mark.slow
 def test_a_long_wait_ends_with_its_cause_and_the_walk_continues_when_that_is_gone(page):
     page.driver.execute_script(FAIL_LIST_OF_MEMBERS)
     page.until(lambda: "unavailable" in page.text("walk-status"), "the walk waits")
@@ -270,6 +284,7 @@ def test_a_long_wait_ends_with_its_cause_and_the_walk_continues_when_that_is_gon
     wait_for_step(page, "Store")
 
 
+@pytest.mark.slow
 def test_two_tabs_and_a_reload_continue_one_walk(page):
     driver, first_tab = page.driver, page.driver.current_window_handle
     page.resize(360, 800, "dark")
@@ -287,6 +302,7 @@ def test_two_tabs_and_a_reload_continue_one_walk(page):
         assert driver.execute_script("return document.documentElement.scrollWidth") <= 360
 
 
+@pytest.mark.slow
 def test_a_reload_while_a_node_is_added_resumes_and_leaving_cleans_up(page, shared_up):
     def reload_during_step(has_begun):
         page.press("walk-next")
@@ -317,6 +333,7 @@ def test_a_reload_while_a_node_is_added_resumes_and_leaving_cleans_up(page, shar
     take_step(page)
 
 
+@pytest.mark.slow
 def test_the_ring_follows_the_replicas_of_a_key_while_members_change(page, terminal, shared_up):
     def replicas_of(key):
         return ask(shared_up[1]["n1"], "KV.WHERE", f"carts:{key}")["preference_list"]
@@ -337,6 +354,20 @@ def test_the_ring_follows_the_replicas_of_a_key_while_members_change(page, termi
     wait_for_ring(key)
 
 
+@pytest.mark.slow
+def test_the_summary_raises_no_alarm_during_or_after_a_cut_so_long_that_the_nodes_advise_a_replacement(page, shared_up):
+    page.until(lambda: page.attribute("health", "data-level") == "good", "the cluster is healthy")
+    page.driver.execute_script(RECORD_ALARMS)
+    take_steps(page, 3)
+    WebDriverWait(shared_up[1]["n1"], DEADLINE_S).until(lambda address: ask(address, "KV.STATUS").get("awaited"))
+    page.driver.execute_async_script(WAIT_FOR_POLLS)
+    assert "guided walk" in page.text("health-findings")
+    take_steps(page, 2)
+    page.until(lambda: page.attribute("health", "data-level") == "good", "the cluster is healthy again")
+    assert page.driver.execute_script("return alarms") == []
+
+
+@pytest.mark.slow
 def test_the_banner_gives_the_nodes_advice_only_for_faults_that_were_not_requested(page):
     names = ["n1", "n2", "n3"]
     status = status_under(names, lambda one, other: one == "n3", {("n1", "n3"): {"sign": "refused"}})
@@ -353,6 +384,7 @@ def test_the_banner_gives_the_nodes_advice_only_for_faults_that_were_not_request
         assert summary(*real) == ("warning", True)
 
 
+@pytest.mark.slow
 def test_a_keys_view_is_live_shows_text_as_text_and_respects_rights(driver, tmp_path):
     with dashboard_of_up(driver, tmp_path, "--password", "sesame") as (page, addresses):
 

@@ -32,8 +32,9 @@ export function judge(cluster, transfers, { defaults }, isLocal, usage = []) {
   const { members } = cluster;
   const { faults = [], sides = [] } = cluster.network ?? {};
   const down = members.filter((member) => member.report.state !== "up");
-  // One host is the purpose of `quorate up`, so there it is a note and no warning.
-  const isTrial = isLocal && new Set(members.map((member) => member.host)).size === 1;
+  // One machine is the purpose of `quorate up`, so there it is a note and no warning. Its nodes with workers have host
+  // names of their own, so only the addresses show that they share a machine.
+  const isTrial = isLocal && new Set(members.map((member) => member.peer_address.replace(/:\d+$/, ""))).size === 1;
   const warnings = (cluster.warnings ?? []).filter(({ refused }) => refused || !isTrial);
   const findings = [
     ...ofNetwork(members, faults, sides),
@@ -47,7 +48,7 @@ export function judge(cluster, transfers, { defaults }, isLocal, usage = []) {
   if (isTrial)
     findings.push({
       level: "info",
-      text: "This cluster runs on one host.",
+      text: "This cluster runs on one machine.",
       advice: "That suits development. In production, use three hosts, so that data survives the loss of one.",
     });
   else if (!lastBackupS(cluster))
