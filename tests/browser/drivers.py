@@ -87,6 +87,7 @@ class Firefox(webdriver.Firefox):
         require_programs("firefox", "geckodriver")
         profile.mkdir(exist_ok=True)
         options = webdriver.FirefoxOptions()
+        options.unhandled_prompt_behavior = "dismiss"  # Unlike Chromium, Firefox asks for a password when headless.
         options.enable_bidi = True
         for flag in ("--headless", "--width=1500", "--height=1000", "--profile", str(profile)):
             options.add_argument(flag)

@@ -205,7 +205,9 @@ def test_enter_saves_a_single_line_and_adds_to_several(page: Page, client: Any) 
     page.until(lambda: page.text("entry-result") == "Saved.", "the counter is saved")
     assert client.get("carts:line") == b"7"
     page.fill("content-type", "text/plain")  # A counter is JSON.
-    page["value"].send_keys(Keys.END, Keys.SHIFT, Keys.ENTER, Keys.NULL, "b", Keys.ENTER, "c")
+    page["value"].send_keys(Keys.END, Keys.SHIFT, Keys.ENTER)
+    page["value"].send_keys("b", Keys.ENTER, "c")
+    assert typed(page, "value") == "7\nb\nc"
     page["value"].send_keys(Keys.CONTROL, Keys.ENTER)
     page.until(lambda: client.get("carts:line") == b"7\nb\nc", "the lines are saved")
 
