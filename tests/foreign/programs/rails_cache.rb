@@ -31,7 +31,7 @@ def test_clear(ports)
 end
 
 def test_unless_exist(ports)
-  cache = store(ports[0])
+  cache = store(ports[0], namespace: "rails") # Other programs add the same key.
   check cache.write("added", "first", unless_exist: true), true
   check cache.write("added", "second", unless_exist: true), false
 end
