@@ -44,7 +44,7 @@ DJANGO_PACKAGES = "Django==6.1.4 asgiref==3.14.1 sqlparse==0.6.1 redis==8.2.1 "
 DJANGO_REDIS = DJANGO_PACKAGES + "django-redis==7.0.0"
 CELERY_PACKAGES = (
     "celery==5.7.0 amqp==5.4.2 billiard==4.3.2 click-didyoumean==0.3.1 click-plugins==1.1.1.2 "
-    "click-repl==0.4.1 click==8.5.1 kombu==5.7.0 packaging==26.4 prompt_toolkit==3.0.53 "
+    "click-repl==0.4.1 click==8.5.1 kombu==5.7.0 packaging==26.3 prompt_toolkit==3.0.53 "
     "python-dateutil==2.9.0.post0 redis==8.2.1 six==1.17.0 typing_extensions==4.16.0 tzlocal==5.4.5 vine==5.1.0 "
     "wcwidth==0.9.7"
 )
