@@ -27,7 +27,10 @@ PATTERN: Final = kinds.PATTERN
 SHARDED: Final = kinds.SHARDED
 SENTINEL_CHANNELS: Final = frozenset(
     b"+switch-master switch-master +sdown -sdown [-+]sdown +odown -odown [-+]odown +slave +sentinel "
-    b"+slave-reconf-done +replica-reconf-done +reboot".split()
+    b"+slave-reconf-sent +slave-reconf-inprog +slave-reconf-done +replica-reconf-done +reboot +reset-master +tilt "
+    b"-tilt +new-epoch +try-failover +elected-leader +selected-slave +promoted-slave +convert-to-slave +role-change "
+    b"-role-change +fix-slave-config fix-slave-config +failover-end failover-end +failover-end-for-timeout "
+    b"failover-end-for-timeout".split()
 )
 """The channels and patterns of Sentinel clients. Every user may subscribe. Only admins may publish, because a message
 can send clients, with their passwords, to any address."""

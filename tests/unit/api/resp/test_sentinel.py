@@ -179,6 +179,8 @@ def test_any_user_may_subscribe_to_master_switches_but_not_publish_one():
     for line in (b"SENTINEL MASTERS", b"SUBSCRIBE +switch-master", b"PSUBSCRIBE [-+]sdown"):
         assert is_allowed(User(), line)
     assert is_allowed(User(), b"SUBSCRIBE +sentinel +slave -sdown +sdown +switch-master +reboot"), "as rueidis does"
+    lettuce = b"+elected-leader +reset-master fix-slave-config +convert-to-slave +role-change -odown failover-end"
+    assert is_allowed(User(), b"SUBSCRIBE +switch-master failover-end-for-timeout " + lettuce), "as Lettuce 7.9 does"
     assert not is_allowed(User(), b"SUBSCRIBE +switch-master news")
     assert is_allowed(User(write=("*",)), b"PUBLISH news text")
     assert not is_allowed(User(write=("*",)), b"PUBLISH +switch-master elsewhere")
