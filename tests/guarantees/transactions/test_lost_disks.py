@@ -310,12 +310,16 @@ def test_changing_n_or_conflicts_is_refused_for_a_bucket_that_lost_disks_have_bl
 @pytest.mark.parametrize("joins", [False, True])
 def test_a_running_plan_waits_for_the_operator_after_disks_are_lost(joins: bool) -> None:
     cluster, credited = five_nodes_with_half_transfer()
-    kill_and_wait(cluster, (1, 3))
     if joins:
+        kill_and_wait(cluster, (1, 3))
         cluster.wait_to_join(6)
         cluster.begin(2, Join("n6"))
     else:
-        assert "becomes" in change_bucket(cluster, b"b", n="5").document
+        changes: list[Any] = []
+        cluster.nodes[2].admin.set_bucket(b"b", {"n": "5"}, changes.append)  # It is refused once they are known dead.
+        kill_and_wait(cluster, (1, 3))
+        cluster.run_until(lambda: bool(changes), "the change is answered")
+        assert "becomes" in changes[0].document
     restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)

@@ -257,7 +257,7 @@ def test_kv_force_and_kv_plan_validate_and_apply_the_option_to_delete_affected_b
     )
     remedy = ("REMEDY", '{"delete_buckets": ["b"]}')
     preview = json.loads(execute(cluster, 2, *force, "PREVIEW", *remedy))
-    assert "blocked" not in preview and "deleted in bucket 'b'" in str(preview["warnings"])
+    assert preview["blocked"] == [] and "deleted in bucket 'b'" in str(preview["warnings"])
     assert json.loads(execute(cluster, 2, *force, *remedy))["forced"]
     assert read_balances(cluster, "b:x") == [None]
 
