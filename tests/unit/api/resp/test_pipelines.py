@@ -145,4 +145,8 @@ def test_a_long_pipeline_completes_on_a_slow_cluster(node: int) -> None:
         session.connection.data_received(command(*lines[at]))
         cluster.world.run(100)
         (replies[at],) = session.replies()
-    assert replies == [b"OK"] * count + [1] * count
+    # If it has forwarded the DEL before that mistake, it cannot know the outcome.
+    unknown = [at for at in range(count, len(lines)) if str(replies[at]).startswith("UNKNOWN")]
+    assert len(unknown) < count // 100
+    assert replies[:count] == [b"OK"] * count
+    assert replies[count:].count(1) == count - len(unknown)
