@@ -42,6 +42,7 @@ def interrupt_at_instruction(
         if event == "call":
             if not concerns(frame.f_code):
                 return None
+            frame.f_trace = trace  # Without it, Python reports no instruction of a function's first call.
             frame.f_trace_opcodes = True
         elif event == "opcode":
             left -= 1
