@@ -8,14 +8,18 @@ import shutil
 import signal
 import time
 from contextlib import suppress
+from itertools import combinations
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
 
 from quorate.cli.connections.link import Link
+from quorate.cli.main import run
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.backups.history import utc_text
+from quorate.server.backups.history import moments
 from tests.integration.restoring import next_second
 from tests.support.processes.boto_clients import BOTO_SESSION, connection_options
 from tests.support.processes.children import children_of
@@ -254,6 +258,29 @@ def test_a_restore_falls_back_to_an_earlier_backup_and_reports_writes_beyond_a_g
         segment.unlink()
     assert cluster.cli(*restore, "early").returncode == 9
     assert command(cluster, "MGET", "whole:ann", "early:ann") == [b"beyond the gap", b"third"]
+
+
+@pytest.mark.slow
+def test_the_end_of_a_window_continues_from_its_start(make_cluster, tmp_path, monkeypatch, capfd):
+    cluster, backups, key = make_cluster(1, patient=True), str(tmp_path / "backups"), str(tmp_path / "key")
+    run_cli("backup", "new-key", key)
+    command(cluster, "MSET", "carts:ann", "saved", "carts:bob", "saved")
+    cluster.output("backup", backups, "--history", "--key-file", key)
+    seconds = []
+    for number in range(5):
+        command(cluster, "MSET", "carts:ann", number, f"carts:new{number}", number)
+        seconds.append(next_second())
+        if number % 2 == 0:  # Each segment but the first has two of these seconds.
+            await_second(cluster, seconds[-1])
+    monkeypatch.setattr(moments, "fetch_backup", fetch := Mock(wraps=moments.fetch_backup))
+    for start, end in combinations(range(5), 2):
+        fetch.reset_mock()
+        window = ("--written-between", str(seconds[start]), str(seconds[end]))
+        assert run(["diff", backups, *window, "--key-file", key, "--json", "--node", cluster.address()]) == 0
+        lines = map(json.loads, capfd.readouterr().out.splitlines())
+        created = {f"new{number}": (None, str(number)) for number in range(start + 1, end + 1)}
+        assert {one["key"]: (one["before"], one["after"]) for one in lines} == {"ann": (str(start), str(end))} | created
+        assert fetch.call_count == 1
 
 
 @pytest.mark.slow

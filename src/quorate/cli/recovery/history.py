@@ -42,7 +42,7 @@ from quorate.server.backups.selection import Selection
 from quorate.server.backups.verdicts import excuse_fragile_buckets, incomplete_buckets
 
 if TYPE_CHECKING:
-    from quorate.server.backups.history.moments import Catalog, Moment
+    from quorate.server.backups.history.moments import Catalog, Moment, Replayed
 
 # ruff: noqa: PLC0415 - `moments` loads RocksDB
 
@@ -231,11 +231,18 @@ def read_catalog(place: Path | ObjectStore) -> Catalog | None:
 
 @contextmanager
 def verified_moment(
-    place: Path | ObjectStore, to: str, keys: Sequence[BackupKey], selection: Selection, cluster: Cluster, is_lax: bool
+    place: Path | ObjectStore,
+    to: str,
+    keys: Sequence[BackupKey],
+    selection: Selection,
+    cluster: Cluster,
+    is_lax: bool,
+    replayed: dict[int, Replayed],
 ) -> Iterator[Backup]:
     """Yield the second `to` as a temporary backup. Unless `is_lax`, refuse one that may lack selected writes.
 
     The latest second is not refused for fragile buckets. A warning and `Backup.caveats` name them.
+    Nested calls share `replayed`, so that a later second continues from an earlier one.
     """
     from quorate.server.backups.history.latest import find_latest
     from quorate.server.backups.history.moments import Moment
@@ -253,7 +260,7 @@ def verified_moment(
         if latest is None:
             raise NotFound(f"the history in {place} covers no second. Use --id latest for the latest backup")
         second, caveats = latest
-        moment = Moment(catalog, second, keys, folder)
+        moment = Moment(catalog, second, keys, folder, replayed)
         if wanted is not None and not (is_lax and moment.segments):
             _require_coverage(place, catalog, second, selection, clock.now_s())
         show_message(f"reading the state of {utc_text(second)}", err=True)
@@ -273,6 +280,7 @@ def verified_moment(
             raise _refusal(place, backup, _nearest_text(covered, second))
         for caveat in backup.caveats:
             show_message(f"warning: {caveat}", err=True)
+        replayed.update(moment.replayed)
         yield backup
 
 

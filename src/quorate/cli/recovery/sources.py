@@ -30,6 +30,8 @@ from quorate.cli.selection.time_window import TimeWindow, parse_second
 from quorate.interface.backups.history import Interval, utc_text
 from quorate.interface.calls.reports import ShowRing
 from quorate.server.backups.encryption import BackupKey
+from quorate.server.backups.history.archive import open_history
+from quorate.server.backups.history.moments import Replayed
 from quorate.server.backups.history.written_keys import written_keys
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Backup, chosen_backup, id_at, read_existing
@@ -94,6 +96,7 @@ class Destination:
             raise click.UsageError("give --id or --to, not both")
         with ExitStack() as stack:
             self._stack, self._selection, self._moments = stack, selection, dict[str, Backup]()
+            self._replayed: dict[int, Replayed] = {}
             ends = None if window is None or backup_id is not None else self._open_ends(window, is_needed=to is None)
             if to is not None:
                 saved = self._open_moment(to)
@@ -182,7 +185,7 @@ class Destination:
 
     def _open_ends(self, window: TimeWindow, is_needed: bool) -> WindowEnds | None:
         """If the ends are needed, only a backup that is at least as new as the history may stand in for them."""
-        if read_catalog(self.place) is None:
+        if not open_history(self.place).folders():
             return None
         try:
             return WindowEnds(*[self._open_moment(utc_text(second)) for second in window.seconds])
@@ -197,7 +200,9 @@ class Destination:
     def _open_moment(self, to: str) -> Backup:
         name = to if to == LATEST else utc_text(parse_second(to, self.clock.now_s()))
         if name not in self._moments:
-            opened = verified_moment(self.place, to, self.keys, self._selection, self.cluster, self.accepts_incomplete)
+            opened = verified_moment(
+                self.place, to, self.keys, self._selection, self.cluster, self.accepts_incomplete, self._replayed
+            )
             self._moments[name] = self._stack.enter_context(opened)
         return self._moments[name]
 

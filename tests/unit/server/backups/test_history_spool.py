@@ -22,6 +22,7 @@ from quorate.replica.history.roll_forward import replay
 from quorate.replica.history.rows import MARK_KEY, STANDING_KEY, Mark
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.archive import open_history, prune_history, read_segments
+from quorate.server.backups.history.moments import _add_to_store
 from quorate.server.backups.history.segment_reader import SEGMENTS_IN_FLIGHT, SegmentReader
 from quorate.server.backups.history.spool import Spool, held_files, remove_read_logs, spooled_segments, trim
 from quorate.storage.documents import add_checksum
@@ -184,6 +185,15 @@ def test_pruning_removes_old_segments_of_this_node_and_of_former_members_only(st
     left = {one: [found.last_s for found in read_segments(store.files, one, {})] for one in store.files.folders()}
     assert left == {"former": [102], "member": [100, 101, 102], "n1": [102]}
     assert len(list(store.spool.glob("*.description"))) == 1
+
+
+def test_records_from_tails_stay_out_of_the_store_from_which_a_later_second_continues(tmp_path):
+    with closing(ScratchStore(tmp_path / "store")) as store:
+        store.apply((), [{b"applied": b"record"}])
+    unchanged = _add_to_store(tmp_path / "store", [(b"only in a tail", b"record")])
+    for path, keys in [(tmp_path / "store", [b"applied", b"only in a tail"]), (unchanged, [b"applied"])]:
+        with closing(ScratchStore(path)) as store:
+            assert [key for key, _ in store.scan(Space.DATA, b"", b"\xff")] == keys
 
 
 def test_segments_are_downloaded_in_parallel_and_leave_no_files(tmp_path):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +25,7 @@ _CACHE_BYTES: Final = 8 * MIB
 _WRITE_BUFFER_BYTES: Final = 64 * MIB
 _ZSTD_WINDOW_BITS: Final = -14
 _ZSTD_LEVEL: Final = 1
+_SEGMENT_FAMILY: Final = "segment"
 
 
 @contextmanager
@@ -62,22 +63,40 @@ class SegmentWriter:
             self._writer.finish()
 
 
-def read_segment(path: Path) -> Iterator[bytes]:
-    """Yield the strings in a file, using its folder for temporary files. Raises `StorageError` if it is damaged."""
-    with tempfile.TemporaryDirectory(dir=path.parent) as folder:
-        with _as_write_error(path.parent):
-            database = Rdict(folder, Options(raw_mode=True))
-        with closing(database):
+class SegmentOpener:
+    """Reads one segment after another, with temporary files in `scratch`. Close it after use.
+
+    The binding cannot open a table by itself, so each is added to a database, whose creation takes several syncs. They
+    therefore share one, but not a column family, in which their keys and any damage would mix.
+    """
+
+    def __init__(self, scratch: Path) -> None:
+        self._scratch = scratch
+        self._stack = ExitStack()
+        self._database: Rdict | None = None
+
+    def read(self, path: Path) -> Iterator[bytes]:
+        """Yield the strings in a file. Raises `StorageError` if it is damaged."""
+        with closing(self._create_empty_family()) as family:
             try:
-                database.ingest_external_file([str(path)])  # The binding cannot open a table by itself.
+                family.ingest_external_file([str(path)])
             except Exception as error:
                 raise read_error(path, error) from error
-            scan = RocksDbScan(database, path, b"", b"\xff")
-            try:
+            with closing(RocksDbScan(family, path, b"", b"\xff")) as scan:
                 for _, item in scan:
                     yield item
-            finally:
-                scan.close()
+
+    def _create_empty_family(self) -> Rdict:
+        with _as_write_error(self._scratch):
+            if self._database is None:
+                folder = self._stack.enter_context(tempfile.TemporaryDirectory(dir=self._scratch))
+                self._database = self._stack.enter_context(closing(Rdict(folder, Options(raw_mode=True))))
+            else:
+                self._database.drop_column_family(_SEGMENT_FAMILY)
+            return self._database.create_column_family(_SEGMENT_FAMILY, Options(raw_mode=True))
+
+    def close(self) -> None:
+        self._stack.close()
 
 
 def link_store(source: Path, target: Path) -> None:

@@ -8,12 +8,12 @@ the usual rules decide whether the others suffice.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -95,11 +95,25 @@ class Catalog:
         return NodeHistory(self.segments[folder], self.bases).route(position)
 
 
+class Replayed(NamedTuple):
+    """A node's store at one second, from which the moment of a later second in the same run can continue."""
+
+    base: Base | None
+    second: int
+    store: Path
+
+
 class Moment:
     """Builds the backup of one `second` in the empty `folder`. It removes the damaged segments and bases that it meets
-    from `catalog`, which then tells what else is covered."""
+    from `catalog`, which then tells what else is covered. `others` has the `replayed` stores of other moments, whose
+    folders must outlast this one."""
 
-    def __init__(self, catalog: Catalog, second: int, keys: Sequence[BackupKey], folder: Path) -> None:
+    def __init__(
+        self, catalog: Catalog, second: int, keys: Sequence[BackupKey], folder: Path, others: Mapping[int, Replayed]
+    ) -> None:
+        self._others = others
+        self.replayed: dict[int, Replayed] = {}
+        """The stores that `build` has made, by their run."""
         self._catalog = catalog
         self._second = second
         self._keys = keys
@@ -119,25 +133,26 @@ class Moment:
         """Raises `CallerError` for a missing key, and `StorageError` if the temporary folder fails."""
         for segment in self.segments:  # Refuse a missing key before any long download.
             key_for(segment, self._keys)
-        backup, files, tails = self._backup, self._catalog.files, {}
+        backup, files, tails, begun = self._backup, self._catalog.files, {}, {}
         for folder, span, route in self._routes:
             standing = span.standing
             node = next(one.name for one in standing.replication.ring.members if one.number == standing.number)
             try:
-                route = self._begin_route(folder, Position(span.run, self._second), route, node)  # noqa: PLW2901
+                base, rest = self._begin_route(folder, Position(span.run, self._second), route, node)
                 with (
                     closing(ScratchStore(backup.store_of(node))) as store,
-                    closing(SegmentReader(files, folder, self._keys, backup.path, route.segments)) as reader,
+                    closing(SegmentReader(files, folder, self._keys, backup.path, rest.segments)) as reader,
                 ):
-                    replay(store, route, self._second, partial(self._steps_of, folder, reader, on_segment))
+                    replay(store, rest, self._second, partial(self._steps_of, folder, reader, on_segment))
                     tails[standing.number] = read_tails(store)
                     backup.parts[node] = self._describe(store, node, span)
+                begun[node] = span.run, base
             except DamagedRecord as error:
                 backup.exclude(node, str(error))
         records = unapplied_records(tails)
-        for node, part in backup.parts.items():
-            with closing(ScratchStore(backup.store_of(node))) as store:
-                add_records(store, records[part.number])
+        for node, (run, base) in begun.items():
+            unchanged = _add_to_store(backup.store_of(node), records[backup.parts[node].number])
+            self.replayed[run] = Replayed(base, self._second, unchanged)
         return backup
 
     def _steps_of(
@@ -150,11 +165,12 @@ class Moment:
             self._catalog.segments[folder].remove(segment)
             raise
 
-    def _begin_route(self, folder: str, position: Position, route: Route, node: str) -> Route:
-        """Copy the latest intact base that leads to `position`, and return its route. Raises `DamagedRecord`."""
+    def _begin_route(self, folder: str, position: Position, route: Route, node: str) -> tuple[Base | None, Route]:
+        """Begin the store from the latest intact base that leads to `position`. Return that base, and the route that
+        remains to be replayed. Raises `DamagedRecord`."""
         while True:
             try:
-                self._copy_base(route, node)
+                return route.base, self._begin_store(position.run, route, node)
             except DamagedRecord as error:
                 longer = self._catalog.route(folder, position)
                 if longer is None or longer == route:
@@ -162,33 +178,45 @@ class Moment:
                 self.fallbacks.append(f"{node} starts from an earlier backup, because {error}")
                 self.segments += longer.segments[: len(longer.segments) - len(route.segments)]
                 route = longer
-            else:
-                return route
 
-    def _copy_base(self, route: Route, node: str) -> None:
-        """Put the store with which `route` begins into the moment's folder. Raises `DamagedRecord`."""
-        target, archive = self._backup.store_of(node), self._catalog.archive
-        if route.base is None:
+    def _begin_store(self, run: int, route: Route, node: str) -> Route:
+        """Put a store on `route` into the moment's folder, and return the rest of it. Raises `DamagedRecord`."""
+        target, other = self._backup.store_of(node), self._others.get(run)
+        base = None if route.base is None else self._read_base(route.base, route.segments)
+        if other is not None and other.base == route.base and other.second < self._second:
+            _link(other.store, target)
+            rest = [one for one in route.segments if one.description.run == run and one.last_s > other.second]
+            return Route(Base(run, other.second, other.second), rest)
+        if base is None or route.base is None:
             target.mkdir(parents=True)
-            return
-        part = self._catalog.bases[route.base]
-        base = archive.read(part.backup)
+        else:
+            self._copy_base(base, route.base, target)
+        return route
+
+    def _read_base(self, place: Base, segments: Sequence[Segment]) -> Backup:
+        """Return the backup that has this base, with no other part. Raises `DamagedRecord`."""
+        part = self._catalog.bases[place]
+        base = self._catalog.archive.read(part.backup)
         base.parts = {part.node: part}
         unseal_backup(base, self._keys)
-        if base.key is not None and not all(one.description.key_id for one in route.segments):
+        if base.key is not None and not all(one.description.key_id for one in segments):
             raise DamagedRecord(f"backup {base.id} is encrypted, but a segment after it is not")
         self._has_plain_base |= base.key is None
+        return base
+
+    def _copy_base(self, base: Backup, place: Base, target: Path) -> None:
+        """Raises `DamagedRecord`."""
+        archive, part = self._catalog.archive, self._catalog.bases[place]
         is_in_place = isinstance(archive, BackupFolder) and base.key is None
         if not is_in_place:
             fetch_backup(archive, base, self._backup.path, lambda size: None)
         verify(base)
         if not base.parts:
             shutil.rmtree(target, ignore_errors=True)
-            del self._catalog.bases[route.base]
+            del self._catalog.bases[place]
             raise DamagedRecord(f"in backup {base.id}, {base.problems[part.node]}")
         if is_in_place:
-            with raise_os_errors_as(CallerError, f"cannot write to {self._backup.path.parent}"):
-                link_store(base.store_of(part.node), target)
+            _link(base.store_of(part.node), target)
 
     def _describe(self, store: ScratchStore, node: str, span: Span) -> Part:
         mark, ring_row, traces = (store.get(Space.META, key) for key in (MARK_KEY, RING_KEY, TRACES_KEY))
@@ -213,3 +241,19 @@ class Moment:
             users=ring.users,
             traces=traces.hex(),
         )
+
+
+def _link(source: Path, target: Path) -> None:
+    with raise_os_errors_as(CallerError, f"cannot write to {target.parent}"):
+        link_store(source, target)
+
+
+def _add_to_store(path: Path, records: Sequence[tuple[bytes, bytes]]) -> Path:
+    """Add `records` to the store in `path`, and return a store that lacks them. A later second may never apply them."""
+    if not records:
+        return path
+    unchanged = path.rename(path.with_name("replayed"))
+    _link(unchanged, path)
+    with closing(ScratchStore(path)) as store:
+        add_records(store, records)
+    return unchanged

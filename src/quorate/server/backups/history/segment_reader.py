@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.adapters.storage.history.replay import read_segment
+from quorate.adapters.storage.history.replay import SegmentOpener
 from quorate.base.errors import CallerError, DamagedRecord
 from quorate.interface.backups.history import Segment
 from quorate.replica.history.net_changes import Step
@@ -48,6 +48,7 @@ class SegmentReader:
         self._waiting = iter(segments)
         self._downloads: deque[tuple[Segment, Future[None]]] = deque()
         self._pool = ThreadPoolExecutor(SEGMENTS_IN_FLIGHT)
+        self._opener = SegmentOpener(scratch)
 
     def steps(self, segment: Segment) -> Generator[Step]:
         """Skip to `segment`, and yield its steps. Raises `DamagedRecord` if it is missing or damaged."""
@@ -55,7 +56,7 @@ class SegmentReader:
         with raise_os_errors_as(CallerError, failure):
             try:
                 self._await_download(segment)
-                yield from map(_decode_step, read_segment(self._scratch / segment.name))
+                yield from map(_decode_step, self._opener.read(self._scratch / segment.name))
             except FileNotFoundError:
                 raise DamagedRecord(f"the segment {segment.name} is missing") from None
             except NotAuthentic, DamagedRecord, msgspec.DecodeError:
@@ -63,6 +64,7 @@ class SegmentReader:
 
     def close(self) -> None:
         self._pool.shutdown(cancel_futures=True)
+        self._opener.close()
         for segment, _ in self._downloads:
             (self._scratch / segment.name).unlink(missing_ok=True)
 
