@@ -1,4 +1,4 @@
-"""The recovery commands use the cluster's time, so a wrong clock on the operator's machine changes no answer."""
+"""Commands use the cluster's time, so a wrong clock on the operator's machine changes no answer."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DAY_S = 86_400
 
 
 @pytest.mark.parametrize("offset_s", [DAY_S, pytest.param(-DAY_S, marks=pytest.mark.slow)], ids=["fast", "slow"])
-def test_a_wrong_clock_of_the_command_changes_no_backup_and_no_restore(make_cluster, tmp_path, capfd, offset_s):
+def test_a_wrong_clock_of_the_command_changes_no_backup_restore_or_warning(make_cluster, tmp_path, capfd, offset_s):
     cluster, folder, right_time = make_cluster(1, patient=True), str(tmp_path / "backups"), time.time
 
     def run_with_wrong_clock(*arguments):
@@ -42,3 +42,7 @@ def test_a_wrong_clock_of_the_command_changes_no_backup_and_no_restore(make_clus
 
         plan = run_with_wrong_clock("restore", folder, "--to", start, "--replace", "--dry-run")
         assert [(one["keys"], one["expired"]) for one in plan["buckets"]] == [(1, 0)]
+
+        # Without --yes, a warning would end the command with another exit code.
+        cluster.output("bucket", "delete", "carts", "--yes")
+        run_with_wrong_clock("bucket", "set", "carts", "undo=30m")

@@ -21,6 +21,7 @@ from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.common.options import bucket_bytes, duration_in_seconds, yes_option
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.connections.size_limits import check_max_size
@@ -214,7 +215,7 @@ def set_command(
         check_max_size(bucket_bytes(bucket), changes["max_size"])
     with ClusterLink(*cluster) as link:
         name = _chosen_bucket(bucket, defaults)
-        losses = losses_of(link, name, changes)
+        losses = losses_of(link, ClusterClock(cluster), name, changes)
         warn_and_confirm(losses, yes, as_json)
         options = {DROP_SIBLINGS: "true"} if drop_siblings else {}
         document = send_bucket_change(link, name, changes | options, patient=not no_wait)

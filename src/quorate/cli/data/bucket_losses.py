@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from math import inf
@@ -12,6 +11,7 @@ from msgspec.structs import replace
 
 from quorate.base.byte_sizes import format_size
 from quorate.cli.connections.bucket_sizes import BucketSize, fetch_sizes
+from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.link import Link
 from quorate.cli.connections.undos import fetch_kept, fetch_undos, keys_text, undo_text
 from quorate.cli.output.tables import duration_text, names_text, size_text
@@ -23,17 +23,18 @@ from quorate.metadata.size_limits import SizeLimit
 _HARMFUL_PROPERTIES: Final = ("ttl", "max_size", "when_full", "undo")
 
 
-def losses_of(link: Link, bucket: bytes, changes: Mapping[str, str]) -> list[str]:
+def losses_of(link: Link, clock: ClusterClock, bucket: bytes, changes: Mapping[str, str]) -> list[str]:
     """Describe what `changes` would destroy in a bucket, or as `DEFAULTS`. Raises `CallerError` for a bad value."""
     harmful = {name: text for name, text in changes.items() if name in _HARMFUL_PROPERTIES}
-    return list(_PropertyChange(link, bucket, harmful).losses()) if harmful else []
+    return list(_PropertyChange(link, clock, bucket, harmful).losses()) if harmful else []
 
 
 class _PropertyChange:
     """A bucket's properties before and after a change that has yet to be sent."""
 
-    def __init__(self, link: Link, bucket: bytes, changes: Mapping[str, str]) -> None:
+    def __init__(self, link: Link, clock: ClusterClock, bucket: bytes, changes: Mapping[str, str]) -> None:
         self._link = link
+        self._clock = clock
         self._bucket = bucket
         defaults = link.call(ShowDefaults())
         self._before = link.call(ShowBucket(bucket)) if bucket else defaults
@@ -100,5 +101,5 @@ class _PropertyChange:
             kept = fetch_kept(self._link, self._bucket)
             undos = [kept.undoes] if kept and kept.undoes and kept.returned_keys else []
         for undo in undos:
-            if not undo_s or undo.at_ms / 1000 + undo_s <= time.time():
+            if not undo_s or undo.at_ms / 1000 + undo_s <= self._clock.now_s():
                 yield f"with undo={undo_s}, the {undo_text(undo)} can no longer be undone"
