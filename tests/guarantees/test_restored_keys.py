@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+from itertools import chain
 
 import pytest
 
 from quorate.base.keyspace import stored_bucket
+from quorate.data.tables.storage import TABLE_DECODER, put_request
 from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.elements.elements import HASH
 from quorate.values.requests import PutRequest
-from tests.support.clusters.table_cluster import TableCluster
+from tests.support.clusters.table_cluster import TABLE, TableCluster, item
 from tests.support.protocols.cluster_client import call, session_of
 
 pytestmark = pytest.mark.extended
@@ -83,3 +85,37 @@ def test_keys_are_restored_while_a_node_is_down(conflicts):
     for key, bad_write in zip("abcd", ["SET {} bad", "SET {} bad PX 1", "INCR {}", "HSET {} f bad"], strict=True):
         assert restore.begin(key, bad_write).reply() == [b"restored"], bad_write
         assert restore.run("GET {}", key) == b"good"
+
+
+@pytest.mark.parametrize("races", [["PutItem"], ["PutItem", "DeleteItem"]], ids=["put", "put and delete"])
+def test_deleted_items_return_through_the_stream_unless_a_client_writes_them(races):
+    cluster, outcomes = TableCluster(3), set()
+    arn = cluster.create(StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"})["LatestStreamArn"]
+    table = TABLE_DECODER.decode(call(cluster, "GET", f"dynamodb.{TABLE}:table"))
+    staged = json.loads(call(cluster, "KV.SWAP", "STAGE", table.bucket, "FORCE"))["staged"]
+    for delay_ms in range(-1, 12, 2):
+        items = [item(pk=f"{name}-{delay_ms}", state="good") for name in ("first", "second", "raced")]
+        keys, raced = [table.key_of(one)[1] for one in items], {"pk": items[-1]["pk"]}
+        for key, one in zip(keys, items, strict=True):
+            request = put_request((stored_bucket(table.bucket, staged), key), one)
+            assert cluster.call(lambda reply: cluster.nodes[1].put(request, reply)).done  # noqa: B023
+            cluster.ask("PutItem", Item=one)
+            cluster.ask("DeleteItem", Key={"pk": one["pk"]})
+        times = [written for _, written in call(cluster, "KV.RESTORE", "TIMES", table.bucket, *keys)]
+        client, later = session_of(cluster, 1), raced | item(state="later")
+        restore = ("KV.RESTORE", "COPY", table.bucket, staged, *chain(*zip(keys, times, strict=True)))
+        if delay_ms >= 0:
+            client.send(restore)
+            cluster.world.run(delay_ms)
+        for race in races:
+            cluster.ask(race, **({"Item": later} if race == "PutItem" else {"Key": raced}))
+        if delay_ms < 0:
+            client.send(restore)
+        *others, outcome = client.reply()
+        outcomes.add(outcome)
+        assert others == [b"restored"] * 2
+        stored = [cluster.ask("GetItem", Key={"pk": one["pk"]}, ConsistentRead=True).get("Item") for one in items]
+        assert stored == [*items[:2], later if races[-1] == "PutItem" else None]
+        last = {one["dynamodb"]["Keys"]["pk"]["S"]: one["dynamodb"].get("NewImage") for one in cluster.records(arn)}
+        assert [last[one["pk"]["S"]] for one in items] == stored
+    assert outcomes == {b"restored", b"written_since"}

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import io
+from operator import itemgetter
 
 import pytest
 
 from quorate.cli.connections.link import Link
 from quorate.cli.recovery.keys import key_restore
 from tests.integration.restoring import KINDS, LARGE, Operator, moment
-from tests.support.processes.boto_clients import BOTO_SESSION, STREAM_OPTIONS, connection_options
+from tests.support.processes.boto_clients import BOTO_SESSION, STREAM_OPTIONS, connection_options, read_stream_records
 
 pytestmark = pytest.mark.integration
 
@@ -188,7 +189,7 @@ def test_nothing_is_lost_if_a_person_answers_no_or_cannot_be_asked(operator, mon
 
 
 @pytest.mark.slow
-def test_a_window_restores_items_unless_a_stream_would_miss_them(operator):
+def test_a_window_restores_items_and_their_stream_records_that(operator, monkeypatch):
     dynamodb = BOTO_SESSION.resource("dynamodb", **connection_options(operator.cluster))
     table = dynamodb.create_table(
         TableName="orders",
@@ -207,5 +208,20 @@ def test_a_window_restores_items_unless_a_stream_would_miss_them(operator):
     operator.restore(*options)
     assert table.scan()["Items"] == expected
     table.update(**STREAM_OPTIONS)
+    table.put_item(Item={"id": "raced", "state": "good"})
+    operator.back_up()
+    start = moment()
     table.delete_item(Key={"id": "a"})
-    assert "stream" in operator.restore(*options, code=1)
+    for name in ("b", "c", "raced"):
+        table.put_item(Item={"id": name, "state": "bad"})
+    options = "--bucket", "dynamodb.orders", "--written-between", start, moment()
+    assert "--accept-partial-transactions" in operator.restore(*options, code=1)
+    later = {"id": "raced", "state": "later"}
+    monkeypatch.setattr(key_restore, "warn_and_confirm", lambda *_: table.put_item(Item=later))
+    assert operator.run_here("restore", operator.folder, *options, "--accept-partial-transactions") == 9
+    assert sorted(table.scan()["Items"], key=itemgetter("id")) == [*sorted(expected, key=itemgetter("id")), later]
+    states: dict[str, list[str | None]] = {}
+    for record in read_stream_records(operator.cluster, table.latest_stream_arn):
+        state = record["dynamodb"].get("NewImage", {}).get("state", {}).get("S")
+        states.setdefault(record["dynamodb"]["Keys"]["id"]["S"], []).append(state)
+    assert states == {"a": [None, "good"], "b": ["bad", "good"], "c": ["bad", None], "raced": ["good", "bad", "later"]}

@@ -16,7 +16,8 @@ from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.steps import Wait
 from quorate.data.fan_out import for_each
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.item_deletes import delete_item
+from quorate.data.tables.restored_items import delete_item, restore_item
+from quorate.data.tables.table import Table
 from quorate.data.typed.key_states import read_state
 from quorate.data.typed.typed_values import is_typed
 from quorate.data.types.restored_keys import delete_key, restore_key
@@ -116,11 +117,22 @@ async def _read_states(call: ReadStates, caller: Caller) -> list[tuple[int, int,
     return [(one.time, one.own_expiry_ms, one.digest) for one in states]
 
 
+async def _find_table(caller: Caller, catalog: Catalog, bucket: bytes) -> Table | None:
+    if not bucket.startswith(BUCKET_PREFIX):
+        return None
+    return await catalog.find(caller.session, bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
+
+
 @serves(CopyKeys)
 async def _copy_keys(call: CopyKeys, caller: Caller) -> list[bytes]:
+    catalog = Catalog(caller.store)
+    table = await _find_table(caller, catalog, call.bucket)
+
     async def restore(timed_key: tuple[bytes, int | None]) -> bytes:
         key, time = timed_key
         staged = stored_bucket(call.bucket, call.id), key
+        if table is not None and table.stream is not None and key.startswith(table.item_prefix):
+            return (await restore_item(caller.session, catalog, table, staged, time)).encode()
         return (await restore_key(caller.session, staged, (call.bucket, key), time)).encode()
 
     return await for_each(caller.session, call.keys_and_times, restore)
@@ -128,9 +140,8 @@ async def _copy_keys(call: CopyKeys, caller: Caller) -> list[bytes]:
 
 @serves(DeleteKeys)
 async def _delete_keys(call: DeleteKeys, caller: Caller) -> list[bytes]:
-    session, catalog, table = caller.session, Catalog(caller.store), None
-    if call.bucket.startswith(BUCKET_PREFIX):
-        table = await catalog.find(session, call.bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace"))
+    session, catalog = caller.session, Catalog(caller.store)
+    table = await _find_table(caller, catalog, call.bucket)
 
     async def delete(timed_key: tuple[bytes, int | None]) -> bytes:
         key, time = timed_key

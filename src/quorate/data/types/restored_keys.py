@@ -51,12 +51,18 @@ async def delete_key(session: Session, key: Key, written: int | None) -> Outcome
     return "deleted" if await _write(session, request, None if written is None else present) else "written_since"
 
 
-async def restore_key(session: Session, source: Key, key: Key, written: int | None) -> Outcome:
-    """Give `key` the value, siblings and TTL of the staged key `source`. `written` is as in `delete_key`."""
+async def read_staged_and_live(session: Session, source: Key, key: Key) -> tuple[GetResult, GetResult]:
+    """Raises `CallerError` if the epoch of `source` is no longer staged."""
     old = await session.get_before_write(source)
     present = await session.get_before_write(key)
     if old.context.key_hash == present.context.key_hash:  # A read of a dropped epoch returns the live key.
         raise CallerError(LOAD_CANCELLED_ERROR)
+    return old, present
+
+
+async def restore_key(session: Session, source: Key, key: Key, written: int | None) -> Outcome:
+    """Give `key` the value, siblings and TTL of the staged key `source`. `written` is as in `delete_key`."""
+    old, present = await read_staged_and_live(session, source, key)
     if not old.found:
         return "missing"
     require_target_supports_type(session, old, key)

@@ -12,7 +12,6 @@ import click
 import msgspec
 
 from quorate.base.errors import CallerError, QuorateError
-from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.base.plain_text import printable
 from quorate.cli.common.data_loss import warn_and_confirm
@@ -23,7 +22,7 @@ from quorate.cli.connections.table_descriptions import fetch_table
 from quorate.cli.connections.undos import keys_text
 from quorate.cli.exit_codes import INCOMPLETE, OK
 from quorate.cli.output.tables import show_document, show_message
-from quorate.cli.recovery.keys.key_writes import change_keys
+from quorate.cli.recovery.keys.key_writes import change_keys, check_stream_gets_records
 from quorate.cli.recovery.other_regions import OtherRegions, guarded_batches
 from quorate.cli.selection.cluster_keys import find_keys
 from quorate.cli.selection.key_selection import parse_selection
@@ -32,7 +31,6 @@ from quorate.cli.selection.left_keys import WRITTEN_SINCE, LeftKeys, write_left_
 from quorate.cli.selection.options import KeyOptions
 from quorate.data.tables.table import Table
 from quorate.interface.calls.buckets import ShowBucket
-from quorate.interface.calls.reports import ShowStatus
 from quorate.interface.calls.restores import DeleteKeys
 from quorate.metadata.table_names import is_dynamodb_bucket
 
@@ -101,8 +99,7 @@ def _checked_table(cluster: Cluster, link: Link, bucket: bytes) -> Table | None:
     table = fetch_table(cluster, bucket)
     if table is None and is_dynamodb_bucket(bucket) and link.call(ShowBucket(bucket)).uses_consensus:
         raise CallerError(f"bucket '{printable(bucket)}' holds no table. Check its name")
-    if table is not None and table.stream is not None and link.call(ShowStatus()).feature_level < LEVEL_0_17:
-        raise CallerError("the table's stream could miss the deletes. Upgrade all nodes, and run `quorate level raise`")
+    check_stream_gets_records(link, table)
     return table
 
 
