@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Engine, Space
-from quorate.metadata.bucket_epochs import BucketEpochs
 
 
 def bucket_prefix(key: bytes) -> bytes:
@@ -22,18 +21,22 @@ def first_bucket(engine: Engine, start: bytes, end: bytes) -> bytes:
     return b""
 
 
-def live_records(
-    engine: Engine, table: BucketEpochs, start: bytes, end: bytes, reverse: bool
+def records_of_buckets(
+    scan: Callable[[bytes, bytes, bool], Iterator[tuple[bytes, bytes]]],
+    is_wanted: Callable[[bytes], bool],
+    start: bytes,
+    end: bytes,
+    reverse: bool,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Scan records like `Engine.scan`, but skip bucket contents that are deleted, replaced or still being loaded.
+    """Yield the records that `scan` finds, but jump over the buckets whose stored names `is_wanted` rejects.
 
     The first record of each skipped range is still yielded, only so that the caller can count the seek against its work
     limit. The caller must not use that record.
     """
     while start < end:
-        for key, stored in engine.scan(Space.DATA, start, end, reverse):
+        for key, stored in scan(start, end, reverse):
             yield key, stored
-            if len(key) > 3 and not table.is_live(key[3 : 3 + key[2]]):
+            if len(key) > 3 and not is_wanted(key[3 : 3 + key[2]]):
                 prefix = key[: 3 + key[2]]
                 start, end = (start, prefix) if reverse else (prefix_end(prefix), end)
                 break

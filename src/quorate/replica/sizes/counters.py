@@ -174,18 +174,21 @@ class SizeCounters:
         for listener in self.on_invalid:
             listener(partition)
 
-    def without_keys(self, partitions: list[int], stored: bytes, now_ms: int) -> list[int]:
-        """Those of `partitions` that certainly have no live key of the bucket `stored` (if empty: of any bucket)."""
-        return [one for one in partitions if not self._may_have_keys(one, stored, now_ms)]
+    def without_keys(
+        self, partitions: list[int], stored: bytes, now_ms: int, is_wanted: Callable[[bytes], bool]
+    ) -> list[int]:
+        """Those of `partitions` that certainly have no live key of the bucket `stored`. If that is empty, it stands for
+        all buckets that `is_wanted` selects."""
+        return [one for one in partitions if not self._may_have_keys(one, stored, now_ms, is_wanted)]
 
-    def _may_have_keys(self, partition: int, stored: bytes, now_ms: int) -> bool:
+    def _may_have_keys(self, partition: int, stored: bytes, now_ms: int, is_wanted: Callable[[bytes], bool]) -> bool:
         sizes = self.partitions[partition]
         if sizes.recount_from is not None or sizes.shared:
             return True
         if stored:
             tally = sizes.tallies.get(storage_key(partition, stored, b""))
             return tally is not None and _has_keys(tally, now_ms)
-        return any(_has_keys(one, now_ms) for one in sizes.tallies.values())
+        return any(is_wanted(one.bucket) and _has_keys(one, now_ms) for one in sizes.tallies.values())
 
     # --- Checkpoints and the journal ---
 

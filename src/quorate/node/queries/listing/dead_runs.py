@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.limits import MIB
 from quorate.storage.commit_queue import CommitQueue
 
@@ -22,6 +23,7 @@ RUN_RECORDS: Final = 128
 KEPT_BYTES_MAX: Final = 8 * MIB
 _RUN_OVERHEAD_BYTES: Final = 300
 """Estimated memory of a run, in addition to the length of its keys."""
+_NAME_OVERHEAD_BYTES: Final = 40
 _lowest_key_of: Final = attrgetter("low")
 
 
@@ -36,6 +38,13 @@ class Run(NamedTuple):
     """The XOR of the digests of the run's records, except the one at `high`."""
     dead_ms: int
     """The Unix time since which all records in the run have been dead."""
+    buckets: tuple[bytes, ...]
+    """The stored names of the records' buckets."""
+
+
+def _size_of(run: Run) -> int:
+    names_bytes = sum([_NAME_OVERHEAD_BYTES + len(name) for name in run.buckets])
+    return _RUN_OVERHEAD_BYTES + len(run.low) + len(run.high) + names_bytes
 
 
 class DeadRuns:
@@ -54,7 +63,7 @@ class DeadRuns:
         at = bisect_right(runs, run.low, key=_lowest_key_of)
         if (not at or runs[at - 1].high <= run.low) and (at == len(runs) or run.high <= runs[at].low):
             runs.insert(at, run)
-            self._size_bytes += _RUN_OVERHEAD_BYTES + len(run.low) + len(run.high)
+            self._size_bytes += _size_of(run)
 
     def clear(self) -> None:
         self.runs, self._size_bytes, self._commits.on_writing = [], 0, None
@@ -64,15 +73,27 @@ class DeadRuns:
             at = bisect_right(self.runs, key, key=_lowest_key_of)
             while at and key <= self.runs[at - 1].high:
                 at -= 1
-                run = self.runs.pop(at)
-                self._size_bytes -= _RUN_OVERHEAD_BYTES + len(run.low) + len(run.high)
+                self._size_bytes -= _size_of(self.runs.pop(at))
 
 
 class SkippingScan:
-    """One scan of the storage keys from `begin` to `end`, which leaves out records that were dead at `horizon_ms`."""
+    """One scan of the storage keys from `begin` to `end`, which leaves out records that were dead at `horizon_ms`.
 
-    def __init__(self, known: DeadRuns, begin: bytes, end: bytes, reverse: bool, horizon_ms: int) -> None:
+    With `is_listed`, it uses no run that has records of other buckets. A replica without that run would not read those
+    records, and so report another digest.
+    """
+
+    def __init__(
+        self,
+        known: DeadRuns,
+        begin: bytes,
+        end: bytes,
+        reverse: bool,
+        horizon_ms: int,
+        is_listed: Callable[[bytes], bool] | None = None,
+    ) -> None:
         self._known_runs = known
+        self._is_listed = is_listed
         self._begin, self._end = begin, end
         self._is_reverse = reverse
         self._horizon_ms = horizon_ms
@@ -91,6 +112,7 @@ class SkippingScan:
         """
         self._run_digest = 0
         """The XOR of the digests of the run's records after `_run_first_key`."""
+        self._run_buckets: dict[bytes, None] = {}
         self._first_digest = self._run_record_count = self._dead_ms = 0
 
     def records(
@@ -139,6 +161,7 @@ class SkippingScan:
         if self._run_first_key:
             self._run_record_count, self._dead_ms = self._run_record_count + 1, max(self._dead_ms, dead_ms)
             self._run_digest ^= digest
+            self._run_buckets[bucket_of_storage_key(key)] = None
             if run is not None or self._run_record_count == RUN_RECORDS:
                 self._known_runs.add(self._finished_run(key, digest))
                 self._run_first_key = b""
@@ -148,21 +171,23 @@ class SkippingScan:
             digest ^= run.digest_up ^ run.digest_down
             run = self._run_from(key)
         if not self._run_first_key:
-            self._run_first_key, self._first_digest, self._run_digest, self._run_record_count, self._dead_ms = (
-                key,
-                digest,
-                0,
-                0,
-                dead_ms,
-            )
+            self._begin_run(key, digest, dead_ms)
         self._last_skipped_key = key
         return key
 
+    def _begin_run(self, key: bytes, digest: int, dead_ms: int) -> None:
+        self._run_first_key = key
+        self._first_digest = digest
+        self._dead_ms = dead_ms
+        self._run_digest = self._run_record_count = 0
+        self._run_buckets = {bucket_of_storage_key(key): None}
+
     def _finished_run(self, last: bytes, last_digest: int) -> Run:
         back = self._run_digest ^ self._first_digest ^ last_digest
+        buckets = tuple(self._run_buckets)
         if self._is_reverse:
-            return Run(last, self._run_first_key, back, self._run_digest, self._dead_ms)
-        return Run(self._run_first_key, last, self._run_digest, back, self._dead_ms)
+            return Run(last, self._run_first_key, back, self._run_digest, self._dead_ms, buckets)
+        return Run(self._run_first_key, last, self._run_digest, back, self._dead_ms, buckets)
 
     def _run_from(self, key: bytes) -> Run | None:
         """Return the known run of dead records that begins at `key` in the scan's direction, if the scan may leave out
@@ -174,4 +199,6 @@ class SkippingScan:
             return None
         run = runs[at]
         is_inside = self._begin <= run.low and run.high < self._end and run.dead_ms <= self._horizon_ms
-        return run if is_inside and key == (run.high if self._is_reverse else run.low) else None
+        if not is_inside or key != (run.high if self._is_reverse else run.low):
+            return None
+        return run if self._is_listed is None or all(map(self._is_listed, run.buckets)) else None

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 from array import array
-from functools import lru_cache, partial, reduce
+from functools import cache, lru_cache, partial, reduce
 from itertools import compress, count, islice
 from operator import or_, xor
 from typing import Final
@@ -26,6 +26,7 @@ from quorate.interface.store import KeysRequest
 from quorate.net.messages import Status
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.queries.listing.bucket_filters import WantedBuckets, filter_for_replicas
 from quorate.node.queries.listing.merging import listed_views
 from quorate.node.queries.listing.messages import OccupiedRoots, RootsAsk, RootsReply
 from quorate.node.queries.listing.scanner import Scanner
@@ -85,7 +86,8 @@ class EmptyPartitions(Component):
         if not all(map(self._peers.usable, others)):
             return None
         now_ms = 0 if request.deleted else self._ports.clock.wall_ms()
-        ask = partial(RootsAsk, ring_version=version, bucket=request.bucket, now_ms=now_ms)
+        selection = filter_for_replicas(request, view.level)
+        ask = partial(RootsAsk, ring_version=version, bucket=request.bucket, now_ms=now_ms, buckets=selection)
         found = await answers_with_own(self._peers, others, ask, timeout_ms, self._answer_roots_ask)
         packed = [self._packed_roots(found[member]) for member in sorted(found)]
         roots = [one for one in packed if len(one) == self._roots_struct.size]
@@ -135,7 +137,7 @@ class EmptyPartitions(Component):
         forests = [forest.roots for forest in self._storage.trees.forests.values()]
         roots = list(reduce(lambda left, right: list(map(xor, left, right, strict=False)), forests))
         if ask.now_ms:
-            roots = self._without_dead(roots, ask.bucket, min(ask.now_ms, self._ports.clock.wall_ms()))
+            roots = self._without_dead(roots, ask)
         unique_root = 1 + self._ports.rng.below(_ROOT_MAX)
         for partition in self._partitions_with_logged_writes(ask.bucket):
             roots[partition] = unique_root
@@ -153,11 +155,14 @@ class EmptyPartitions(Component):
             if bucket == ALL_BUCKETS or bucket_name(bucket_of_storage_key(key)) == name
         ]
 
-    def _without_dead(self, roots: list[int], bucket: bytes, now_ms: int) -> list[int]:
+    def _without_dead(self, roots: list[int], ask: RootsAsk) -> list[int]:
+        now_ms, is_wanted = min(ask.now_ms, self._ports.clock.wall_ms()), cache(WantedBuckets(ask.buckets).include)
         # An open transaction may have created a key, and a power cut may undo a delete that is not yet synced.
         registers = self._storage.registers
         undecided = {key[0] << 8 | key[1] for key in (*registers.open, *self._storage.commits.unsynced.sync_by_key)}
-        for partition in self._storage.sizes.without_keys(list(compress(count(), roots)), bucket, now_ms):
+        for partition in self._storage.sizes.without_keys(
+            list(compress(count(), roots)), ask.bucket, now_ms, is_wanted
+        ):
             if partition not in undecided:
                 roots[partition] = 0
         return roots

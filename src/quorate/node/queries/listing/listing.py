@@ -31,7 +31,6 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Code, CodedError, Failure, error_code
 from quorate.base.keyspace import (
     ALL_BUCKETS,
-    bucket_name,
     canonical_name,
     check_tag,
     slot_of_tag,
@@ -55,11 +54,11 @@ from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.store import OTHER_SEGMENT, KeysPage, KeysRequest, partitions_of_segment
-from quorate.metadata.users import covers
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, together
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.get import result_of, without_expired_in_context
+from quorate.node.queries.listing.bucket_filters import WantedBuckets, filter_for_replicas
 from quorate.node.queries.listing.empty_partitions import EmptyPartitions, RootSurvey
 from quorate.node.queries.listing.merging import Quorums, listed_views, merge_by_bucket, skipped_the_same
 from quorate.node.queries.listing.messages import (
@@ -320,6 +319,7 @@ class Listing:
         questions: dict[int, Scan] = {}
         now_ms = node.ports.clock.wall_ms()
         kind = LocalScan if self._request.local else Scan
+        buckets = filter_for_replicas(self._request, node.view.level)
         for member, wanted in positions.items():
             questions[member] = kind(
                 gather.id,
@@ -332,6 +332,7 @@ class Listing:
                 now_ms,
                 self._request.reverse,
                 max(0, now_ms - DELETE_SETTLED_MS) if self._skips_dead_records else 0,
+                buckets,
             )
         gather.send(questions)
         if (own := questions.get(node.ports.number)) is not None:
@@ -439,14 +440,10 @@ class Listing:
         if view.has_bucket_epochs:
             is_live = view.bucket_epochs.is_live
             merged = [item for item in merged if is_live(split_listed_key(self._request.bucket, item.key)[0])]
-        among = self._request.among
-        hidden = self._request.hidden
-        if merged and (among or hidden):
-            names = [bucket_name(split_listed_key(self._request.bucket, item.key)[0]) for item in merged]
-            wanted = {
-                name: name not in hidden and (not among or any(covers(pattern, name) for pattern in among))
-                for name in dict.fromkeys(names)
-            }
+        if merged and (self._request.among or self._request.hidden):
+            names = [split_listed_key(self._request.bucket, item.key)[0] for item in merged]
+            buckets = WantedBuckets(self._request)
+            wanted = {name: buckets.include(name) for name in dict.fromkeys(names)}
             merged = [item for item, name in zip(merged, names, strict=True) if wanted[name]]
         if not view.has_registers:
             return [(partition, item.key, item.digest) for item in merged if item.live]

@@ -12,6 +12,7 @@ from quorate.base.limits import SCAN_PARTITIONS_MAX, SLOTS
 from quorate.base.ranges import Bucket, BucketOrAll, Count, Hash, KeyBegin, KeyPart, ListedKey, Partition, Sums
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
+from quorate.node.queries.listing.bucket_filters import BucketFilter
 
 SCAN_KEYS_MAX: Final = 10_000
 """Maximum number of keys that one `Scan` may ask for."""
@@ -77,6 +78,8 @@ class Scan(PeerRequest, frozen=True, tag=8):
     """True to list the keys in descending order."""
     horizon_ms: Count = 0
     """Leave out the records that were already deleted or expired at this Unix time. With 0, none are left out."""
+    buckets: BucketFilter | None = None
+    """The buckets to list, if `bucket` stands for all. Since level 16."""
 
     replies = (ScanReply,)
 
@@ -119,5 +122,7 @@ class RootsAsk(PeerMessage, frozen=True, tag=246):
     bucket: BucketOrAll
     now_ms: Count = 0
     """If set, a partition without live keys of `bucket` at this time may be reported as empty."""
+    buckets: BucketFilter | None = None
+    """As in `Scan`."""
 
     replies = (RootsReply, OccupiedRoots)

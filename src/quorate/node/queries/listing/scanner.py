@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 
 import msgspec
 
@@ -26,6 +26,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.net.messages import Status
 from quorate.node.common.context import NodeContext
+from quorate.node.queries.listing.bucket_filters import WantedBuckets
 from quorate.node.queries.listing.dead_runs import DeadRuns, SkippingScan
 from quorate.node.queries.listing.messages import (
     UNKNOWN_DIGEST,
@@ -36,7 +37,7 @@ from quorate.node.queries.listing.messages import (
     ScanPosition,
     ScanReply,
 )
-from quorate.replica.bucket_ranges import live_records
+from quorate.replica.bucket_ranges import records_of_buckets
 from quorate.replica.registers.tail_store import RecordFilter
 from quorate.replica.retries.deduplication import attempts_in_doubt
 from quorate.replica.sizes.meter import NEVER, Meter, first_sibling_ms
@@ -162,23 +163,35 @@ class Scanner:
         found: list[ScannedPartition] = []
         budget = _ScanBudget(message.limit)
         time = ScanSlice(self._node.ports.engine)
+        is_listed: Callable[[bytes], bool] | None = None
+        if message.bucket == ALL_BUCKETS and (self._view.has_bucket_epochs or message.buckets is not None):
+            is_listed = cache(partial(self._is_listed, WantedBuckets(message.buckets)))
         for position in message.positions:
             if budget.is_spent() or (found and time.is_over()):
                 break
-            found.append(self._scan_partition(message, position, budget, now_ms))
+            found.append(self._scan_partition(message, position, budget, now_ms, is_listed))
         return found
 
+    def _is_listed(self, wanted: WantedBuckets, stored: bytes) -> bool:
+        """False for a bucket that is not wanted, and for contents that are deleted, replaced or still being loaded."""
+        return wanted.include(stored) and self._view.bucket_epochs.is_live(stored)
+
     def _scan_partition(
-        self, message: Scan, position: ScanPosition, budget: _ScanBudget, now_ms: int
+        self,
+        message: Scan,
+        position: ScanPosition,
+        budget: _ScanBudget,
+        now_ms: int,
+        is_listed: Callable[[bytes], bool] | None,
     ) -> ScannedPartition:
         view, bucket, partition = self._view, message.bucket, position.partition
         begin, end = _range_of(message, position)
         keys: list[ScannedKey] = []
         dead: ScannedKey | None = None
-        mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
         engine = self._node.ports.engine
-        scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(self._scan_rows, message.limit)
-        skipping_scan = SkippingScan(self._dead_runs, begin, end, message.reverse, message.horizon_ms)
+        rows = partial(self._scan_rows, message.limit)
+        scan = rows if is_listed is None else partial(records_of_buckets, rows, is_listed)
+        skipping_scan = SkippingScan(self._dead_runs, begin, end, message.reverse, message.horizon_ms, is_listed)
         time = ScanSlice(engine)
         horizon_ms = message.horizon_ms
         for stored_key, stored in skipping_scan.records(scan):
@@ -188,11 +201,11 @@ class Scanner:
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
                 continue  # Skip a malformed key stored by an earlier release: peers would refuse a reply with it.
+            if is_listed is not None and not is_listed(bucket_of_storage_key(stored_key)):
+                dead = ScannedKey(_listed_name(bucket, stored_key), UNKNOWN_DIGEST, False)
+                continue
             found, dead_ms = self._entry_for_record(bucket, stored_key, stored, now_ms, horizon_ms)
             is_register = view.has_registers and view.bucket_of(stored_key).uses_consensus
-            if mixed and not view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
-                dead = ScannedKey(found.key, found.digest, False)
-                continue
             if is_register and not self._counts_as_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
             elif awaits_sync(self._node.parts, stored_key):

@@ -90,6 +90,20 @@ def test_listings_and_reads_agree_on_a_partly_replicated_delete() -> None:
     assert is_listed == bool(cluster.values(second, numbered_key(20)))
 
 
+def test_replicas_agree_on_one_buckets_tombstones_after_some_have_skipped_those_of_two() -> None:
+    cluster = SmallCluster(defaults=BucketProperties(conflicts="none", strict=True))
+    for bucket in (b"a", b"b"):
+        for number in range(RUN - 1):
+            cluster.put(1, numbered_key(number), b"v", bucket=bucket)
+            cluster.put(1, numbered_key(number), bucket=bucket, delete=True)
+    cluster.world.run(2 * DELETE_SETTLED_MS)
+    assert list_numbers(cluster, 1, ALL_BUCKETS) == []
+    for node in (1, 2, 3):
+        assert list_numbers(cluster, node, ALL_BUCKETS, among=(b"a",)) == []
+        scans = [message for _, _, message in cluster.sent if isinstance(message, Scan)]
+        assert scans and all(scan.horizon_ms for scan in scans), "no replica is asked to list its tombstones"
+
+
 def test_tombstones_are_listed_on_request() -> None:
     cluster = cluster_with_deleted_range()
     list_numbers(cluster)

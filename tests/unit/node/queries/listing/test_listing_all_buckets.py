@@ -5,9 +5,12 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_16, LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.interface.store import KeysPage, KeysRequest
+from quorate.node.queries.listing.messages import Scan, ScanReply
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.cluster_client import call
 
 BUCKETS = (b"a", b"default", b"single")
 
@@ -76,3 +79,22 @@ def test_a_listing_fails_instead_of_omitting_a_key_whose_only_replica_is_down(cl
         cursor = page.cursor if isinstance(page, KeysPage) else ""
     assert isinstance(results[-1], Failure)
     assert results[-1].kind == "unavailable"
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("level", [LEVEL_0_16, LEVEL_0_17])
+@pytest.mark.parametrize(("pattern", "names"), [("*", [b"a:k", b"zzzzzzzzzzzz:k"]), ("z*", [b"zzzzzzzzzzzz:k"])])
+def test_replicas_jump_over_the_buckets_that_are_left_out(level: int, pattern: str, names: list[bytes]) -> None:
+    cluster = SmallCluster(partitions=128, level=level)
+    for name in ["a:k", "zzzzzzzzzzzz:k", *[f"redis-db-1:{number}" for number in range(300)]]:
+        call(cluster, "SET", name, "v")
+    cluster.world.run(100)
+    cluster.sent.clear()
+    assert sorted(call(cluster, "KEYS", pattern)) == names
+    scans = [message for _, _, message in cluster.sent if isinstance(message, Scan)]
+    if level < LEVEL_0_17:
+        assert scans and all(scan.buckets is None for scan in scans)
+        return
+    replies = [message for _, _, message in cluster.sent if isinstance(message, ScanReply)]
+    assert sum(len(scan.positions) for scan in scans) == len(names)
+    assert sum(len(scanned.keys) for reply in replies for scanned in reply.partitions) == len(names)
