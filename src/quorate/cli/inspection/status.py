@@ -90,7 +90,9 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     """
     with cluster.link() as link:
         status = link.call(ShowStatus())
-        transfers, staleness = link.call(ShowTransfers()), link.call(EstimateStaleness())
+        transfers = link.call(ShowTransfers())
+        # The estimate takes longer than all other calls together.
+        staleness = link.call(EstimateStaleness()) if as_json or wide or not status.quorums_overlap else None
         undos, echoed = fetch_undos(link), fetch_echoed_options(link)
     if away := [one for one in status.members if not one.report.has_answered]:
         other_sides = ask_other_sides(cluster, status.cluster_id, away, ShowStatus())
@@ -114,7 +116,7 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
 def _print_status(
     status: ClusterDocument,
     transfers: TransfersDocument,
-    staleness: StalenessDocument,
+    staleness: StalenessDocument | None,
     undos: list[UndoDocument],
     echoed: TablesByOption | None,
     all_workers: bool,
@@ -150,7 +152,8 @@ def _print_status(
     print_regions(status)
     print_links(status)
     is_up = any(member.name == status.seen_by and member.report.state == "up" for member in status.members)
-    if is_up and not any(one.refused for one in warnings) and (wide or staleness.r + staleness.w <= staleness.n):
+    is_serving = is_up and not any(one.refused for one in warnings)
+    if is_serving and staleness is not None and (wide or staleness.r + staleness.w <= staleness.n):
         show_line(f"freshness of reads with {staleness_text(staleness)}")
 
 

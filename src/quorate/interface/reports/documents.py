@@ -165,6 +165,8 @@ class ClusterDocument(Admin, frozen=True):
     """True if `quorate up` or `quorate.local()` runs the answering node."""
     unix_ms: int = 0
     """The time by the answering node's clock. A node of 0.16 does not report it."""
+    quorums_overlap: bool = False
+    """True if r + w > n in buckets with the defaults. A node of 0.16 does not report it."""
 
     @cached_property
     def document(self) -> dict[str, Any]:

@@ -168,6 +168,19 @@ def test_status_reports_a_plan_lagging_rings_and_mixed_versions(
     )
 
 
+@pytest.mark.parametrize(
+    ("overlap", "options", "is_estimated"),
+    [(True, [], False), (False, [], True), (True, ["--wide"], True), (True, ["--json"], True)],
+)
+def test_status_waits_for_an_estimate_of_stale_reads_only_to_show_it(
+    asked: ScriptedNode, monkeypatch: pytest.MonkeyPatch, overlap: bool, options: list[str], is_estimated: bool
+) -> None:
+    monkeypatch.setitem(STATUS_DOCUMENT, "quorums_overlap", overlap)
+    run(["status", "--node", asked.address, *options])
+    assert [b"KV.TRANSFERS"] in asked.commands
+    assert any(command[0] == b"KV.STALENESS" for command in asked.commands) is is_estimated
+
+
 def test_the_strict_bucket_property_can_be_set(
     request: pytest.FixtureRequest, capfd: pytest.CaptureFixture[str]
 ) -> None:

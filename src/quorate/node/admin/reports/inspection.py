@@ -271,7 +271,7 @@ class Inspection(Component):
             )
             for one in ring.members
         ]
-        defaults = self._view.bucket(DEFAULTS).properties
+        defaults = self._view.bucket(DEFAULTS)
         status = ClusterDocument(
             ring.cluster_id,
             ring.version,
@@ -279,7 +279,7 @@ class Inspection(Component):
             self._peers.names([self._ports.number])[0],
             members,
             feature_level=self._view.metadata.level,
-            regions=describe_regions(members, defaults, next(iter(owners_by_region(ring)))) or UNSET,
+            regions=describe_regions(members, defaults.properties, next(iter(owners_by_region(ring)))) or UNSET,
             awaited=self._possibly_lost_members(members),
             auto_replace=self.replacement.describe(members),
             secret_rotating=len(self._view.metadata.secrets) > 1,
@@ -287,6 +287,7 @@ class Inspection(Component):
             unstable_pairs=unstable_pairs(members),
             is_local=self.is_local,
             unix_ms=self._ports.clock.wall_ms(),
+            quorums_overlap=defaults.r + defaults.w > defaults.properties.n,
         )
         return replace(
             status, warnings=self._warnings(status), network=describe_network(status, self._bucket_quorums())

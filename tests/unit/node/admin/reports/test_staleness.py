@@ -11,6 +11,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import (
     STALENESS_COMMITS,
+    STALENESS_DURATION_MS_MAX,
     STALENESS_GENERATION_MS,
     STALENESS_KEPT_MS,
     STALENESS_SAMPLES_MIN,
@@ -21,6 +22,8 @@ from quorate.base.limits import (
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import Admin
+from quorate.net.waits import pause
+from quorate.node.admin.reports.staleness import service
 from quorate.node.admin.reports.staleness.trials import Trials
 from tests.support.clusters.small_cluster import SmallCluster
 
@@ -141,6 +144,24 @@ def test_the_staleness_estimate_is_recomputed_for_another_n_but_not_for_another_
     two = fetch_staleness(cluster, b"two")
     assert (two["replicas"], len(two["configurations"])) == (2, 4)
     assert len(made) == 2
+
+
+@pytest.mark.extended
+def test_a_busy_node_estimates_in_time_and_reports_the_lower_resolution(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, iteration_ms = measured_cluster(), 50
+    monkeypatch.setattr(service, "pause", lambda ports, _: pause(ports, iteration_ms))
+    answers = request_staleness(cluster)
+    cluster.world.run(STALENESS_DURATION_MS_MAX + iteration_ms)
+    (found,) = answers
+    assert found.ready
+    assert 0 < found.trials < STALENESS_SAMPLES_MIN
+    assert found.resolution == pytest.approx(3 / found.trials, rel=0.01)
+
+
+@pytest.mark.parametrize(("r", "overlap"), [(1, False), (2, True)])
+def test_the_status_says_whether_reads_can_be_stale(r: int, overlap: bool) -> None:
+    cluster = SmallCluster(3, defaults=BucketProperties(n=3, r=r, w=2))
+    assert cluster.call(cluster.nodes[1].admin.inspection.status).quorums_overlap is overlap
 
 
 def _record_instances(init: Any, made: list[Trials]) -> Any:

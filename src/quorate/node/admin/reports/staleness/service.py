@@ -16,6 +16,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import (
     STALENESS_COMMITS,
+    STALENESS_DURATION_MS_MAX,
     STALENESS_GROUPS_MAX,
     STALENESS_KEPT_MS,
     STALENESS_SAMPLES_MIN,
@@ -130,7 +131,8 @@ class Staleness(Component):
         measured = self._peers.latencies.measured(self._ports.clock.monotonic_ms(), peers)
         if groups[0] and measured.write_count < STALENESS_SAMPLES_MIN:
             return f"not enough measurements yet ({measured.write_count} of {STALENESS_SAMPLES_MIN})"
-        commits = await self._time_commits(view.synced)
+        began_ms = self._ports.clock.monotonic_ms()
+        commits = await self._time_commits(view.synced, began_ms + STALENESS_DURATION_MS_MAX / 4)
         if not commits:
             return f"this node is not accepting writes: {self._read_only_mode.reason}"
         links = links_of(measured, peers)
@@ -139,6 +141,8 @@ class Staleness(Component):
         slice_trials = max(1, STALENESS_SLICE_REPLICAS // trials.replicas)
         while trials.done < STALENESS_TRIALS:
             trials.run(min(slice_trials, STALENESS_TRIALS - trials.done))
+            if self._ports.clock.monotonic_ms() - began_ms >= STALENESS_DURATION_MS_MAX:
+                break
             await pause(self._ports, STALENESS_SLICE_PAUSE_MS)
         self._figures_by_kind[kind] = _ComputedFigures(self._ports.clock.monotonic_ms(), measured, trials)
         return ""
@@ -154,7 +158,7 @@ class Staleness(Component):
         whole = [others for others in own if len(others) == most]
         return whole[:: -(-len(whole) // STALENESS_GROUPS_MAX)]
 
-    async def _time_commits(self, synced: bool) -> list[float]:
+    async def _time_commits(self, synced: bool, until_ms: float) -> list[float]:
         """The durations of a few local commits, in milliseconds. Empty if this node cannot commit."""
         found = []
         for _ in range(STALENESS_COMMITS):
@@ -162,5 +166,7 @@ class Staleness(Component):
             if not await self._storage.commits.committed(synced):
                 return []
             found.append(self._ports.clock.monotonic_ms() - began_ms)
+            if self._ports.clock.monotonic_ms() >= until_ms:
+                break
             await pause(self._ports, STALENESS_SLICE_PAUSE_MS)
         return found
