@@ -149,7 +149,6 @@ class ClientPresence(Presence):
         return self._has_closed
 
     def has_sent_and_closed(self) -> bool:
-        """True if the client is known to have closed without waiting. It will not retry a request that fails."""
         return self._has_closed and not self.has_given_up
 
     def is_unreachable(self) -> bool:

@@ -30,7 +30,7 @@ class Turn:
         self._clock = clock
         self._presence = presence
         self._count = count
-        self._seat = Seat()
+        self._seat = Seat(presence)
         self._user_counts = UserCounts()
         self._waiting: OnTurn | None = None
         self._is_running = False

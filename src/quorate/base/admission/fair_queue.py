@@ -20,6 +20,9 @@ A connection joins the crowd if it is new, or has waited for half of the timeout
 outwaited those that give up. So a job queue that never times out waits once for a little over one timeout, and then has
 its own share again.
 
+Clients that sent and closed would outwait all others, and a proxy that connects late makes every client look like one.
+So during a peak they have a third share, and cannot take the whole node.
+
 A request with a deadline needs no such guess. It waits until half of its time is over, and is then refused
 (`refusals`).
 """
@@ -34,7 +37,7 @@ from typing import Final
 from quorate.base.admission.departures import Departures
 from quorate.base.admission.pressure import Capacity
 from quorate.base.admission.refusals import Refusals
-from quorate.base.admission.seats import Resume, Seat, Share
+from quorate.base.admission.seats import Resume, Seat, Share, ShareKind
 from quorate.base.admission.window import WINDOW_INITIAL, WINDOW_SIZES, next_window, tolerated_delay_ms
 from quorate.base.failure import Failure
 from quorate.base.limits import (
@@ -96,8 +99,8 @@ class FairQueue:
         self._impatient_users: dict[str, None] = {}
         """The users whose clients have given up since the node became busy. Only they have a crowd."""
         self._seats: dict[Seat, None] = {}
-        self._shares: dict[tuple[str, bool], Share] = {}
-        """The shares that several connections may have, by their user and whether they are its crowd."""
+        self._shares: dict[tuple[str, ShareKind], Share] = {}
+        """The shares that several connections may have, by their user and kind."""
         self._heap: list[tuple[float, int, Share]] = []
         """The shares with waiting clients, by usage and then by order of arrival."""
         self._finished: list[Seat] = []
@@ -121,7 +124,8 @@ class FairQueue:
     def join(self, seat: Seat, user: str) -> None:
         """Give `seat` the share of `user`, or one of its own if `user` is empty."""
         if seat not in self._seats or seat.share.user != user:
-            self._move(seat, user, not seat.has_had_turn and self._has_crowd(user))
+            is_in_crowd = not seat.has_had_turn and self._has_crowd(user)
+            self._move(seat, user, ShareKind.CROWD if is_in_crowd else ShareKind.ORDINARY)
 
     def leave(self, seat: Seat, in_flight: int = 0) -> None:
         """Remove the seat of a closed connection. During a peak, it stays until this is called with nothing
@@ -235,7 +239,9 @@ class FairQueue:
         if wait_ms_max:
             seat.deadline = self._scheduler.call_later(wait_ms_max, partial(self.refusals.add, seat))
             if seat.share.is_crowd:
-                self._move(seat, seat.share.user, False)
+                self._move(seat, seat.share.user, ShareKind.ORDINARY)
+        if seat.presence.has_sent_and_closed():
+            self._classify(seat, 0.0)
         seat.share.has_backlog = is_pipelined or bool(seat.share.waiting)
         self.note_busy()
         seat.waiting_since_ms = self._clock.monotonic_ms()
@@ -302,27 +308,38 @@ class FairQueue:
 
     # Shares.
 
-    def _move(self, seat: Seat, user: str, is_crowd: bool) -> None:
+    def _move(self, seat: Seat, user: str, kind: ShareKind) -> None:
         """Give `seat` another share. If it waits, it becomes the last in line there."""
         resume = seat.share.waiting.pop(seat, None)
         if seat in self._seats:
             self._leave_share(seat)
         self._seats[seat] = None
-        share = self._shares.get((user, is_crowd)) or Share(user, is_crowd)
-        if user or is_crowd:
-            self._shares[user, is_crowd] = share
+        share = self._shares.get((user, kind)) or Share(user, kind)
+        if user or kind is not ShareKind.ORDINARY:
+            self._shares[user, kind] = share
         share.seat_count += 1
         seat.share = share
         if resume is not None:
             share.waiting[seat] = resume
-            share.waiting.move_to_end(seat, not is_crowd)
+            share.waiting.move_to_end(seat, not share.is_crowd)
             self._enqueue(share)
 
     def _leave_share(self, seat: Seat) -> None:
         share = seat.share
         share.seat_count -= 1
         if not share.seat_count:
-            self._shares.pop((share.user, share.is_crowd), None)
+            self._shares.pop((share.user, share.kind), None)
+
+    def _classify(self, seat: Seat, waited_ms: float) -> None:
+        """Move a client that has waited for `waited_ms` to the kind of share that it belongs in."""
+        kind = ShareKind.ORDINARY
+        if self._has_crowd(seat.share.user):
+            if seat.presence.has_sent_and_closed():
+                kind = ShareKind.SENT_AND_CLOSED
+            elif self._belongs_to_crowd(seat, waited_ms):
+                kind = ShareKind.CROWD
+        if kind is not seat.share.kind:
+            self._move(seat, seat.share.user, kind)
 
     def _has_crowd(self, user: str) -> bool:
         return self.is_peak and (not user or user in self._impatient_users)
@@ -385,8 +402,8 @@ class FairQueue:
         waited_ms = now_ms - seat.waiting_since_ms if seat in seat.share.waiting else 0.0
         if waited_ms >= COMMAND_WAIT_MS_MAX:
             self._end_wait(seat, False)
-        elif (self._has_crowd(seat.share.user) and self._belongs_to_crowd(seat, waited_ms)) != seat.share.is_crowd:
-            self._move(seat, seat.share.user, not seat.share.is_crowd)
+        else:
+            self._classify(seat, waited_ms)
 
     def _decay_usage(self, now_ms: float) -> None:
         usages: list[float] = []
@@ -398,9 +415,10 @@ class FairQueue:
         self._heaviest_usage = max([self._heaviest_usage * _USAGE_DECAY_PER_TICK, *usages])
         if usages and _LIGHT_FACTOR * min(usages) < max(usages):
             self._light_until_ms = now_ms + _LIGHT_REMEMBERED_MS
-        crowd = self._shares.get(("", True))
-        if crowd is not None:  # It stands for many users, so it gets as much as all others together.
-            crowd.weight = max(1, len(usages) - 1)
+        for kind in (ShareKind.CROWD, ShareKind.SENT_AND_CLOSED):
+            joint = self._shares.get(("", kind))
+            if joint is not None:  # It stands for many users, so it gets as much as all ordinary shares together.
+                joint.weight = max(1, len(usages) - 1)
 
     def _resize_window(self, now_ms: float) -> None:
         has_timeouts = self.timeout_ms < inf

@@ -18,5 +18,9 @@ class Presence:
         """True if the client may have sent its unanswered writes again elsewhere, so that none of them may begin."""
         return False
 
+    def has_sent_and_closed(self) -> bool:
+        """True if the client is known to have closed without waiting. It will not retry a request that fails."""
+        return False
+
 
 ALWAYS_PRESENT: Final = Presence()

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from enum import Enum
 from typing import Final
 
+from quorate.base.admission.presence import ALWAYS_PRESENT, Presence
 from quorate.base.ports import Cancellable
 
 Resume = Callable[[bool], None]
@@ -14,12 +16,21 @@ Resume = Callable[[bool], None]
 _OVERDUE_MS: Final = 2_000.0
 
 
-class Share:
-    """The usage of one user, of one connection without a user, or of a user's crowd."""
+class ShareKind(Enum):
+    """Which of a user's connections a share has. Outside a peak, all are ordinary."""
 
-    def __init__(self, user: str, is_crowd: bool) -> None:
+    ORDINARY = 0
+    CROWD = 1
+    SENT_AND_CLOSED = 2
+
+
+class Share:
+    """The usage of one user's connections of one kind, or of one ordinary connection without a user."""
+
+    def __init__(self, user: str, kind: ShareKind) -> None:
         self.user = user
-        self.is_crowd = is_crowd
+        self.kind = kind
+        self.is_crowd = kind is ShareKind.CROWD
         self.weight = 1
         """The number of ordinary shares that this one counts as."""
         self.seat_count = 0
@@ -43,8 +54,9 @@ class Share:
 class Seat:
     """One connection's state in the queue."""
 
-    def __init__(self) -> None:
-        self.share = Share("", False)
+    def __init__(self, presence: Presence = ALWAYS_PRESENT) -> None:
+        self.presence = presence
+        self.share = Share("", ShareKind.ORDINARY)
         self.address = ""
         """The client's IP address and port, for reports."""
         self.in_flight = 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.base.admission.fair_queue import FairQueue
-from quorate.base.admission.seats import Seat
+from quorate.base.admission.seats import Seat, ShareKind
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -23,7 +23,7 @@ def the_oldest_goes_first_at_a_peak(patches: Patches) -> None:
 
 def _join_outside_the_crowd(self: FairQueue, seat: Seat, user: str) -> None:
     if seat not in self._seats or seat.share.user != user:
-        self._move(seat, user, False)
+        self._move(seat, user, ShareKind.ORDINARY)
 
 
 @mutant(

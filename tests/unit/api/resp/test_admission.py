@@ -166,6 +166,21 @@ def test_the_newest_goes_first_while_clients_give_up(busy, user):
     assert [key for key in finish(busy) if len(key) == 1] == [b"z", b"y", b"x"]
 
 
+@pytest.mark.parametrize("user", ["", "shop"])
+def test_clients_that_sent_and_closed_all_run_at_a_peak_but_leave_room_for_those_that_wait(busy, user):
+    """A proxy that connects late delivers the requests of departed clients in this way."""
+    begin_peak(busy, user)
+    closed = [f"closed{number}".encode() for number in range(20)]
+    for key in closed:
+        connect(busy, f"SET {key.decode()} 1", user=user).close_its_side()
+    wait_for(busy, 1_500)
+    for _ in range(6):
+        connect(busy, "GET waits", user=user)
+    keys = finish(busy)
+    assert sorted(key for key in keys if key != b"waits") == sorted(closed)
+    assert b"waits" not in keys[-8:] and keys.count(b"waits") == 6
+
+
 def test_another_users_clients_keep_their_order_and_wait_for_no_proof_of_patience(busy):
     begin_peak(busy)
     for name in "xyz":

@@ -23,7 +23,7 @@ class Turn:
         self._queue = queue
         self._pipeline = pipeline
         self._flow = flow
-        self.seat = Seat()
+        self.seat = Seat(flow.presence)
         self.has_deadlines = False
         """True from the wait of a command with a deadline until the input behind it is used up, which is as late."""
         self._limit_ms = REQUEST_TIMEOUT_DEFAULT_MS
