@@ -26,6 +26,8 @@ KEYS_PER_TAG = 10
 """This many keys share a tag, a city or a partition key."""
 MEMBERS_PER_COMMAND = 2_000
 STRING_BYTES_PER_MEMBER = 10
+HASH_VALUE_BYTES_MAX = 50
+"""With longer values, a hash of 100,000 members is too large to read as one value."""
 TIMEOUT_MS = 30_000
 
 
@@ -128,7 +130,8 @@ class Collections:
 
     @cached_property
     def hash(self) -> str:
-        return self._fill("HSET", "hash", lambda at: (self._data.members[at], self._data.values[at]))
+        members, values = self._data.members, self._data.values
+        return self._fill("HSET", "hash", lambda at: (members[at], values[at][:HASH_VALUE_BYTES_MAX]))
 
     @cached_property
     def set(self) -> str:

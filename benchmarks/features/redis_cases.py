@@ -65,7 +65,7 @@ COPY $docs:$key $bucket:$new
 EXPIRE $string 9$serial
 EXPIRE $hash 9$serial
 HSET $hash $member $value
-HINCRBY $hash count 1
+HINCRBY $hash count 1; HDEL $hash count
 HDEL $hash $member; HSET $hash $member $value
 SREM $set $member; SADD $set $member
 SADD $set $new; SPOP $set
