@@ -64,7 +64,8 @@ class Scenario:
 def count_calls(work):
     profile = cProfile.Profile(builtins=False)
     profile.runcall(work)
-    return sum(entry.callcount for entry in profile.getstats())
+    # Python 3.14 lists built-ins anyway, by their names.
+    return sum(entry.callcount for entry in profile.getstats() if not isinstance(entry.code, str))
 
 
 @pytest.mark.parametrize("workers", [4, 16])
