@@ -353,6 +353,17 @@ def a_write_to_a_large_partition_is_repaired_from_the_journal():
 
 
 @event
+def a_node_starts_with_a_wrong_clock():
+    cluster = SmallCluster(options=NodeOptions(clock_check_interval_ms=250))
+    cluster.kill(3)
+    cluster._before_boot = lambda cluster, number: setattr(cluster.ports[number], "skew_ms", 40_000)
+    cluster.join(3)
+    cluster.world.run(5_000)
+    assert cluster.put(3, b"k", b"v").done
+    assert abs(cluster.nodes[3].ports.clock.wall_ms() - cluster.nodes[1].ports.clock.wall_ms()) < 500
+
+
+@event
 def a_cache_evicts_keys_by_their_use():
     cluster = RedisCluster(as_redis=True)
     assert cluster.call(1, "CONFIG SET maxmemory 200k maxmemory-policy allkeys-lru") == b"OK"

@@ -29,6 +29,6 @@ def every_commit_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("faults", [SimOptions().faults, ("failover", "pause", "power")], ids=["all", "failovers"])
 def test_commits_in_steps_are_serializable_under_faults(faults: tuple[str, ...]) -> None:
     options = SimOptions(workload="transactions", nodes=3, regions=1, seconds=12, faults=faults)
-    outcomes = [run(seed, options) for seed in range(1, 9)]
+    outcomes = [run(seed, options) for seed in range(1, 13)]
     assert {outcome.seed: outcome.violations for outcome in outcomes if not outcome.ok} == {}
     assert sum(outcome.reached.get("large_commits", 0) for outcome in outcomes) > 20
