@@ -146,3 +146,15 @@ def test_a_copy_needs_a_majority_unless_it_may_replace():
     client = client_without_majority("SET b:source v")
     assert str(client.pipeline("COPY b:source b:k")[0]).startswith("UNAVAILABLE")
     assert client.pipeline("COPY b:source b:k REPLACE") == [1]
+
+
+@pytest.mark.parametrize("command", ["INCR b:k", "HINCRBY b:k f 1", "SADD b:k m{}", "ZINCRBY b:k 1 m"])
+def test_a_side_without_replicas_answers_racing_writes(command):
+    cluster, _ = start("siblings", 5)
+    cluster.follow_key(b"k")
+    cluster.isolate(*cluster.others)
+    cluster.world.run(5_000)
+    clients = [session_of(cluster, node) for node in cluster.others * 4]
+    for number, client in enumerate(clients):
+        client.send(command.format(number))
+    assert all(int(client.reply()) >= 1 for client in clients)

@@ -296,6 +296,9 @@ class PendingWrite:
         return [one for one in requests if type(one.outcome) is tuple and is_claim(one.request.changes)]
 
     def _withhold_replies(self, claims: list[WaitingRequest]) -> None:
+        placement = self._node.view.placement_of(self._key)
+        if not (placement.coordinates or any(map(self._node.peers.usable, placement.other_read_replicas))):
+            return  # Among fallbacks, each node coordinates. Their replies prove nothing, and most would be withheld.
         for one in claims:
             one.outcome = self._leases.contested_keys.note_race(self._key)
 
