@@ -80,7 +80,6 @@ for module in (os, socket):
     module.__all__ = [name for name in module.__all__ if hasattr(module, name)]
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 hide_from(os, "stat")
-hide_from(os.path, "isdir")
 hide_from(ssl.SSLContext, "load_cert_chain", 1)
 os.setpriority = set_priority
 sys.addaudithook(audit_hook)
