@@ -286,7 +286,7 @@ def _pipe() -> tuple[BinaryIO, BinaryIO]:
 
 
 def wait_until_gone(pid: int) -> None:
-    """Wait until a process has exited. It need not be a child. Not every build of Python has `os.pidfd_open`."""
+    """Wait until a process has exited. It need not be a child. Not every build of Python has pidfd_open(2)."""
     ends_s = time.monotonic() + WAIT_S
     # Z: it has ended, and its parent has not waited for it. With "l", its other threads still hold its files.
     while (state := subprocess.getoutput(f"ps -o stat= -p {pid}").strip()) and (state[0] != "Z" or "l" in state):

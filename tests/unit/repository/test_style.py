@@ -13,6 +13,7 @@ from tests.support.project.source_tree import ROOT, SourceFile, find_calls, impo
 
 FILES_ALLOWED_TO_SLEEP = frozenset(
     {
+        "src/quorate_testing/processes.py",
         "src/quorate/client/calls/synchronous.py",
         "src/quorate/cli/data/feeds.py",
         "src/quorate/cli/data/indexes.py",
@@ -28,7 +29,8 @@ FILES_ALLOWED_TO_SLEEP = frozenset(
 """The files that may call `time.sleep`. A start waits for the lock of a process that is ending. Commands poll a
 membership change, a backfill or a change feed. Closing a store polls for the end of its flush, because RocksDB's own
 wait can hang. The synchronous client pauses between retries. An import that follows Redis polls for changes and
-Ctrl-C, and waits for a quiet period. `import --rate` pauses between batches."""
+Ctrl-C, and waits for a quiet period. `import --rate` pauses between batches. No event reports the exit of
+a process that is not a child."""
 
 BANNED_CALLS = frozenset({"asyncio.as_completed", "asyncio.get_event_loop"})
 SLEEP_CALLS = frozenset({"time.sleep", "asyncio.sleep"})
