@@ -78,6 +78,7 @@ PINNED = (
     Pinned(1_230_129, SimOptions(workload="transactions", seconds=10), "a read under way survives a lower n"),
     Pinned(1_231_054, SimOptions(workload="one-fault", seconds=6), "a second round ignores all its first one wrote"),
     Pinned(1_242_005, SimOptions(workload="mixed", seconds=20), "two fallbacks suffice if one shares a replica's host"),
+    Pinned(980_013, SimOptions(workload="claims", seconds=10), "a fallback with a bad link is not in a partition"),
     Pinned(920_151, WITH_HOSTS, "a forced ring begins a plan that nobody has committed"),
     *(
         Pinned(

@@ -296,11 +296,18 @@ class PendingWrite:
         return [one for one in requests if type(one.outcome) is tuple and is_claim(one.request.changes)]
 
     def _withhold_replies(self, claims: list[WaitingRequest]) -> None:
-        placement = self._node.view.placement_of(self._key)
-        if not (placement.coordinates or any(map(self._node.peers.usable, placement.other_read_replicas))):
-            return  # Among fallbacks, each node coordinates. Their replies prove nothing, and most would be withheld.
         for one in claims:
-            one.outcome = self._leases.contested_keys.note_race(self._key)
+            # Among fallbacks, each node coordinates. Their replies prove nothing, and most would be withheld.
+            if not self._is_on_side_without_replicas(one):
+                one.outcome = self._leases.contested_keys.note_race(self._key)
+
+    def _is_on_side_without_replicas(self, request: WaitingRequest) -> bool:
+        """True if another host has confirmed that the key's replicas are out of reach. A bad link is not enough."""
+        node = self._node
+        placement = node.view.placement_of(self._key)
+        began_ms = node.ports.clock.monotonic_ms() - request.limit.waited_ms()
+        is_gone = node.peers.indirect.is_confirmed_gone
+        return not placement.coordinates and all(is_gone(one, began_ms) for one in placement.other_read_replicas)
 
     def _needs_lease(self) -> bool:
         for changes in self._changes:  # noqa: SIM110 - a generator is slower
