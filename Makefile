@@ -244,7 +244,7 @@ fuzz: $(TOOLS)
 # the site, and one with the tools below. Each is for all platforms and versions of Python that we support.
 RELEASE_TOOLS := build/release-tools
 RESOLVE = $(RELEASE_TOOLS)/bin/uv pip compile --quiet --universal --python-version 3.14 \
-  --generate-hashes --custom-compile-command 'make lock' $(ARGS)
+  --constraints requirements/constraints.in --generate-hashes --custom-compile-command 'make lock' $(ARGS)
 
 lock: $(RELEASE_TOOLS)/.installed
 	$(RESOLVE) pyproject.toml --extra dev --output-file requirements/dev.txt
