@@ -171,14 +171,13 @@ class ClientPresence(Presence):
         transport = self._transport
         if transport is None or self._has_closed:
             return
-        has_alert = self._is_encrypted and has_closing_alert(transport)
-        if not (has_alert or has_peer_closed(transport)):
+        if not has_peer_closed(transport):
             return
         ages = traffic_ages(transport)
         has_stalled = self._lag.has_just_stalled()
         if ages is None:
             self._record_close(age_ms_max if has_stalled else 0.0)
-        elif has_alert:
+        elif has_closing_alert(transport):
             is_delayed = has_stalled or ages.data_ms >= WAIT_MS
             self._record_close(age_ms_max - ages.data_ms if is_delayed else 0.0)
         else:

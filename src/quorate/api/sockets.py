@@ -2,9 +2,6 @@
 
 The TLS handshake accepts clients without a certificate, so that they get an explanatory error and health checks work.
 It rejects a certificate from the wrong CA.
-
-TLS buffers up to half a megabyte for each connection. To deny that memory to unauthenticated clients, a socket's
-receive buffer stays small until the client has logged in.
 """
 
 from __future__ import annotations
@@ -20,9 +17,8 @@ from typing import Any, Final, cast
 import msgspec
 
 from quorate import _platform
-from quorate._platform import TrafficAges, set_socket_option
+from quorate._platform import TrafficAges
 from quorate.base import limits
-from quorate.base.limits import TLS_RECEIVE_BYTES
 
 _KEEPALIVE_S: Final = 60
 _KEEPALIVE_PROBES: Final = 3
@@ -53,12 +49,6 @@ def has_sent_all(transport: asyncio.BaseTransport | None) -> bool:
         and transport.is_closing()
         and not cast(asyncio.Transport, transport).get_write_buffer_size()
     )
-
-
-def enlarge_receive_buffer(transport: asyncio.BaseTransport | None) -> None:
-    """Give an authenticated TLS client a receive buffer of the normal size."""
-    if transport is not None and is_encrypted(transport):
-        set_socket_option(transport.get_extra_info("socket"), socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)
 
 
 class Timeouts(msgspec.Struct, frozen=True):
@@ -93,7 +83,9 @@ def has_peer_closed(transport: asyncio.Transport) -> bool:
     handle = transport.get_extra_info("socket")
     if handle is None:
         return bool(transport.get_extra_info("peer_closed"))  # A simulated transport has no socket.
-    return transport.is_closing() or handle.fileno() < 0 or _platform.peer_closed(handle.fileno())
+    if transport.is_closing() or has_closing_alert(transport):
+        return True
+    return handle.fileno() < 0 or _platform.peer_closed(handle.fileno())
 
 
 def traffic_ages(transport: asyncio.Transport) -> TrafficAges | None:
@@ -104,13 +96,8 @@ def traffic_ages(transport: asyncio.Transport) -> TrafficAges | None:
 
 
 def has_closing_alert(transport: asyncio.Transport) -> bool:
-    """True if TLS's closing alert follows the input. Call this only from `data_received`: the event loop has then
-    decrypted all that has arrived, so the read takes no data."""
-    session = transport.get_extra_info("ssl_object")
-    try:
-        return session is not None and not session.read(1)
-    except ssl.SSLError as error:
-        return isinstance(error, ssl.SSLZeroReturnError)
+    """True if TLS's closing alert has followed the input that has been read."""
+    return bool(transport.get_extra_info("has_closing_alert"))
 
 
 def has_peer_reset(transport: asyncio.Transport) -> bool:

@@ -43,7 +43,6 @@ from quorate.api.sockets import (
     SocketlessTransport,
     Timeouts,
     admin_connections_max,
-    enlarge_receive_buffer,
     is_encrypted,
     lacks_certificate,
     reset_on_close,
@@ -165,16 +164,13 @@ class HttpConnection(web.RequestHandler):
         super().connection_lost(exc)
 
     def eof_received(self) -> bool:  # type: ignore[override]
-        """Handle a half-close: the client still gets its responses. With TLS, both directions are closed."""
+        """Handle a half-close: the client still gets its responses."""
         self._has_input_ended = True
         self.presence.on_end_of_input(not self.between_requests())
         if self.presence.has_given_up and self._server.queue.is_peak and self.transport is not None:
             reset_on_close(self.transport.get_extra_info("socket"))
             self.abort()  # This comes first, so that no refusal is sent.
         self.turn.on_close()
-        if self.encrypted:
-            self._outlive_socket()
-            return False
         if self.presence.has_given_up:
             self.presence.may_read = False  # This stops long reads.
         self._fail_incomplete_body("the connection was closed before its end")
@@ -548,9 +544,7 @@ class ServerState:
 
     def mark_authenticated(self, connection: HttpConnection, login: Login) -> None:
         """Record that a request on this connection was authenticated as `login`."""
-        if connection in self._unauthenticated:
-            del self._unauthenticated[connection]
-            enlarge_receive_buffer(connection.transport)
+        self._unauthenticated.pop(connection, None)
         connection.user_counts = self.command_log.counts_of(login.account.name)
         connection.turn.log_in(login.account.name, connection.address, connection.user_counts)
         if login != connection.login:  # The user or the password has changed.

@@ -36,7 +36,7 @@ from quorate.api.resp.traffic.pipeline import NO_KEYS, PendingReply, Pipeline
 from quorate.api.resp.traffic.reply_writer import ReplyWriter
 from quorate.api.resp.traffic.turn import Turn, is_small
 from quorate.api.resp.traits import Pops
-from quorate.api.sockets import SocketlessTransport, enlarge_receive_buffer, lacks_certificate, reset_on_close
+from quorate.api.sockets import SocketlessTransport, lacks_certificate, reset_on_close
 from quorate.base import limits
 from quorate.base.admission.fair_queue import TOO_BUSY, TOO_BUSY_FOR_DEADLINE
 from quorate.base.admission.limit import GaveUp
@@ -157,16 +157,13 @@ class RespConnection(Client):
             self._process_input(has_waited=False)
 
     def eof_received(self) -> bool:
-        """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
+        """Handle a half close: the client still gets its outstanding replies."""
         flow = self.flow
         self.presence.on_end_of_input(flow.is_client_waiting)
         if self.presence.has_given_up and self._drop_departed_client():
             return False
-        if flow.encrypted:
-            self.presence.on_lost(False)
-            self.writer.is_discarding = True
         flow.end_input()
-        return not flow.encrypted
+        return True
 
     def pause_writing(self) -> None:
         self.flow.pause_writing(self.server.now_ms)
@@ -472,7 +469,6 @@ class RespConnection(Client):
     def _note_authenticated(self) -> None:
         if self.stranger and self.flow.authenticated:
             self.server.limit.mark_authenticated(self)
-            enlarge_receive_buffer(self.flow.transport)
 
     def _is_lone_pop(self, arguments: list[bytes]) -> bool:
         """True if this command may pop, and is not part of a pipeline or transaction. A blocking pop does not count,

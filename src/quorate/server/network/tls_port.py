@@ -16,9 +16,10 @@ import socket
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
-from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIMEOUT_MS, TLS_STRANGER_BYTES
+from quorate.base.limits import CLIENT_HANDSHAKE_TIMEOUT_MS
+from quorate.server.network.tls_stream import TlsStream
 
 TLS_HANDSHAKE_FIRST_BYTE: Final = b"\x16"
 _READ_BYTES: Final = 65_536
@@ -77,17 +78,14 @@ class TlsPort:
             self.count("client_handshakes_failed")
 
     async def _serve_with_tls(self, client: socket.socket) -> None:
-        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_STRANGER_BYTES)
-        transport: Any
-        transport, _ = await self._loop.connect_accepted_socket(
-            self.make_protocol,
-            client,
-            ssl=self.context(),
-            ssl_handshake_timeout=CLIENT_HANDSHAKE_TIMEOUT_MS / 1000,
-            ssl_shutdown_timeout=CLIENT_GOODBYE_TIMEOUT_MS / 1000,
-        )
-        # Limit the read buffer, so that a client's data stays in the kernel while the node has paused reading from it.
-        transport.set_read_buffer_limits(TLS_STRANGER_BYTES)
+        stream = TlsStream(self.make_protocol(), self.context())
+        await self._loop.connect_accepted_socket(lambda: stream, client)
+        try:
+            if not await stream.handshake:
+                raise ConnectionAbortedError
+        except asyncio.CancelledError:
+            stream.abort()
+            raise
 
     def _refuse_plain_client(self, client: socket.socket, first: bytes) -> None:
         with client:

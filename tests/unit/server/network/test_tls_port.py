@@ -17,13 +17,14 @@ import pytest
 import uvloop
 
 from quorate.base.admission.fair_queue import FairQueue
-from quorate.base.limits import MIB, TLS_STRANGER_BYTES
+from quorate.base.limits import MIB
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.network import intake, tls_port
+from quorate.server.network import intake, tls_port, tls_stream
 from quorate.server.network.certificates import read_certificate
 from quorate.server.network.client_ports import NO_TLS_ERRORS_BY_PROTOCOL, AcceptedClients, Listener, Port
 from tests.support.processes.certificates import Authority
 from tests.support.protocols.fake_store import FakeClock, FakeScheduler
+from tests.support.protocols.tls_client import TlsClient
 
 HOST = "127.0.0.1"
 EVENT_TIMEOUT_S = 20.0
@@ -32,8 +33,12 @@ EVENT_TIMEOUT_S = 20.0
 class Echo(asyncio.Protocol):
     """An echo protocol. After "p", it stops reading."""
 
-    def __init__(self, paused: asyncio.Event) -> None:
+    def __init__(self, paused: asyncio.Event, lost: asyncio.Event) -> None:
         self._paused = paused
+        self._lost = lost
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._lost.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport: Any = transport
@@ -67,6 +72,7 @@ class EchoPort:
         self.context = authority.context()
         self._server_context = read_certificate(NodeConfiguration(tls_certificate=str(path / "n.pem"))).context
         self.paused = asyncio.Event()
+        self.lost = asyncio.Event()
         self.echo: Echo
         """The protocol object of the last client."""
         self.event_counts: Counter[str] = Counter()
@@ -92,7 +98,7 @@ class EchoPort:
         uvloop.run(within())
 
     def _make_echo(self) -> Echo:
-        self.echo = Echo(self.paused)
+        self.echo = Echo(self.paused, self.lost)
         return self.echo
 
     async def connect(self, tls: bool = False) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -140,18 +146,82 @@ def test_the_tls_port_drops_the_oldest_stalled_handshake_to_admit_a_new_client(g
     ground.run(work())
 
 
-def test_the_tls_port_buffers_little_data_from_a_client_while_reading_is_paused(ground: EchoPort) -> None:
+def test_the_input_of_a_tls_client_stays_in_the_kernel_while_reading_is_paused(ground: EchoPort) -> None:
     async def work() -> None:
-        _, writer = await ground.connect(tls=True)
+        reader, writer = await ground.connect(tls=True)
         writer.write(b"p")
         await ground.paused.wait()
         writer.write(bytes(4 * MIB))
         transport = ground.echo.transport
-        for _ in range(20):  # Meanwhile others are served.
-            assert await ground.echoes(tls=True)
-        assert TLS_STRANGER_BYTES <= transport.get_read_buffer_size() < 8 * TLS_STRANGER_BYTES
+        with socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno())) as same_socket:
+            first_bytes = same_socket.recv(100, socket.MSG_PEEK)
+            for _ in range(20):  # Meanwhile others are served.
+                assert await ground.echoes(tls=True)
+            assert same_socket.recv(100, socket.MSG_PEEK) == first_bytes
         transport.resume_reading()
-        await writer.drain()
+        assert await reader.readexactly(4 * MIB) == bytes(4 * MIB)
+
+    ground.run(work())
+
+
+def test_a_closing_alert_is_reported_only_once_the_protocol_reads_again(ground: EchoPort) -> None:
+    async def work() -> None:
+        with socket.create_connection(ground.listener.getsockname(), EVENT_TIMEOUT_S) as connection:
+            client = await asyncio.to_thread(TlsClient, connection, ground.context)
+            client.write(b"p")
+            client.half_close("alert")
+            await ground.paused.wait()
+            transport = ground.echo.transport
+            transport.write(b"late")
+            transport.resume_reading()
+            assert await asyncio.to_thread(client.read_all) == b"late"
+
+    ground.run(work())
+
+
+def test_a_closing_alert_after_the_servers_close_does_not_cut_the_reply_short(ground: EchoPort) -> None:
+    async def work() -> None:
+        with socket.create_connection(ground.listener.getsockname(), EVENT_TIMEOUT_S) as connection:
+            client = await asyncio.to_thread(TlsClient, connection, ground.context)
+            client.write(b"p")
+            client.flush()
+            await ground.paused.wait()
+            transport = ground.echo.transport
+            transport.write(bytes(MIB))
+            transport.close()
+            assert await ground.echoes(tls=True)
+            client.half_close("alert")
+            assert await asyncio.to_thread(client.read_all) == bytes(MIB)
+            await ground.lost.wait()
+
+    ground.run(work())
+
+
+def test_a_client_that_never_confirms_the_close_is_dropped(ground: EchoPort, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tls_stream, "CLIENT_GOODBYE_TIMEOUT_MS", 50)
+
+    async def work() -> None:
+        with socket.create_connection(ground.listener.getsockname(), EVENT_TIMEOUT_S) as connection:
+            client = await asyncio.to_thread(TlsClient, connection, ground.context)
+            client.write(b"p")
+            client.flush()
+            await ground.paused.wait()
+            ground.echo.transport.close()
+            await ground.lost.wait()
+            assert client.read_all() == b""
+
+    ground.run(work())
+
+
+def test_a_damaged_record_ends_the_connection(ground: EchoPort) -> None:
+    async def work() -> None:
+        with socket.create_connection(ground.listener.getsockname(), EVENT_TIMEOUT_S) as connection:
+            client = await asyncio.to_thread(TlsClient, connection, ground.context)
+            client.flush()
+            connection.sendall(b"\x17\x03\x03\x00\x20" + bytes(32))
+            with pytest.raises(ssl.SSLError, match="BAD_RECORD_MAC"):
+                await asyncio.to_thread(client.read_all)
+            await ground.lost.wait()
 
     ground.run(work())
 
