@@ -345,3 +345,23 @@ def test_a_replica_that_has_missed_a_write_gets_it_before_r_is_lowered() -> None
 def test_the_tests_catch_a_change_of_quorums_that_fills_only_new_replicas() -> None:
     with caught("replicas-that-stay-are-not-filled"):
         test_a_replica_that_has_missed_a_write_gets_it_before_r_is_lowered()
+
+
+def test_a_write_needs_the_raised_w_once_reads_use_the_lowered_r() -> None:
+    cluster = strict_cluster(3)
+    assert isinstance(cluster.put(1, b"k", b"old", w=3), PutResult)
+    cluster.nodes[1].admin.set_bucket(b"b", {"r": "1", "w": "3"}, lambda reply: None)
+    cluster.run_until(lambda: cluster.nodes[3].view.bucket(b"b").r == 1, step_ms=0.5)
+    keeps_the_stage = ring_messages_of([1])
+    cluster.drops = lambda sender, target, message: (
+        keeps_the_stage(sender, target, message) or (target == 3 and isinstance(message, Write))
+    )
+    written = cluster.put(1, b"k", b"new", timeout_ms=500)
+    assert cluster.stage(1) is not None, "the coordinator still uses a ring of the plan"
+    assert isinstance(written, Failure) or cluster.values(3, b"k") == [b"new"]
+
+
+@pytest.mark.sources
+def test_the_tests_catch_a_write_that_waits_only_for_the_old_w() -> None:
+    with caught("writes-go-by-the-w-before"):
+        test_a_write_needs_the_raised_w_once_reads_use_the_lowered_r()

@@ -56,6 +56,7 @@ def replicas_that_stay_are_not_filled(patches: Patches) -> None:
     (Check.STALE_READ, Check.HANDOVER),
     SimOptions(seconds=20, faults=(PROPERTIES, "isolate", "partition", "slow link", "slow node")),
     "a replica must miss a write while the bucket changes",
+    unseen_because="few seeds raise w and lose a write between the copy and the end of the plan; a scenario covers it",
 )
 def writes_go_by_the_w_before(patches: Patches) -> None:
     def init(self: Any, properties: Any, quorum: Any, read: Any, placements: Any) -> None:
