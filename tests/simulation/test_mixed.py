@@ -11,7 +11,7 @@ from quorate_testing.cli.sim_command import sim_command
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import find_mutant, searchable_mutants
-from quorate_testing.sim.run import run
+from quorate_testing.sim.run import quiet_logs, run, simulation_of
 from quorate_testing.sim.runner.batch import run_twice
 from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, search_seeds
 from quorate_testing.sim.runner.replay import replay_command
@@ -24,14 +24,14 @@ SEEDS_BY_MUTANT = {
     "a-merge-ignores-trees-of-marks": 1,
     "deleted-elements-return-with-a-sketch": 8,
     "a-reset-counts-increments-again": 8,
-    "a-write-after-the-expiry-deletes-the-old-value": 45,
+    "a-write-after-the-expiry-deletes-the-old-value": 1,
     "expiry-is-not-decided": 1,
     "the-buckets-ttl-does-not-restart": 1,
     "an-append-undoes-an-expire": 28,
     "a-lifetime-goes-to-another-value": 1,
     "appends-do-not-take-turns": 3,
-    "two-coordinators-append-at-once": 3,
-    "a-stale-coordinator-does-not-read-first": 1,
+    "two-coordinators-append-at-once": 10,
+    "a-stale-coordinator-does-not-read-first": 11,
     "a-conversion-drops-a-live-value": 7,
     "a-conversion-has-no-plan": 7,
     "a-register-has-two-quorums": 10,
@@ -112,4 +112,6 @@ def test_the_mixed_workload_finds_each_planted_bug(name: str) -> None:
     mutant = find_mutant(name)
     found = search_seeds(mutant, range(SEEDS_BY_MUTANT[name], SEEDS_BY_MUTANT[name] + SEEDS_MAX))
     assert found.check in mutant.checks, mutant.bug
-    assert run(found.seed, mutant.options).violations == [], "the seed passes without the bug"
+    # Only `run` plants the bug. The options keep its name, on which the seed's bursts depend.
+    with quiet_logs():
+        assert simulation_of(found.seed, found.options).run().violations == [], "the same run passes without the bug"

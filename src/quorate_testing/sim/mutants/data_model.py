@@ -20,6 +20,7 @@ from quorate.node.available.expiry import operation as lifetime_operation
 from quorate.node.available.leases import in_doubt
 from quorate.node.available.merging import operation as element_operation
 from quorate.node.available.merging import path as merging_path
+from quorate.node.available.merging import pending_write
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.moved_copies import MovedCopy
 from quorate.node.available.plain import path as plain_path
@@ -95,6 +96,7 @@ def logged_pages_are_not_stored(patches: Patches) -> None:
 @_mixed_workload_mutant(
     "A write after the expiry deletes the old value, which another region may have prolonged.",
     *("set", "siblings", "expire", "race", "regions", "fault"),
+    faults=("region cut",),
 )
 def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
     patches.replace(events.ElementEvent, "_oldest_kept_time", lambda self: self.time)
@@ -163,7 +165,8 @@ def appends_do_not_take_turns(patches: Patches) -> None:
     faults=("bridge", "reset", "restart", "partition"),
 )
 def two_coordinators_append_at_once(patches: Patches) -> None:
-    patches.replace(element_operation, "needs_lease", lambda changes: False)
+    for module in (pending_write, element_operation):
+        patches.replace(module, "needs_lease", lambda changes: False)
 
 
 @mutant(
