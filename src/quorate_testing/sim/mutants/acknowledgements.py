@@ -61,8 +61,8 @@ def a_read_shows_an_unsynced_record(patches: Patches) -> None:
 @mutant(
     "A command that finds its work already done replies before that work is synced.",
     (Check.UNSYNCED_REPLY, "cells"),
-    SimOptions(seconds=30, clients=1, cell_clients=6, durability="fsync", faults=("slow disk",)),
-    "a client must repeat a removal while the syncs of its first attempt are slow",
+    SimOptions(nodes=3, clients=1, keys=1, cold_keys=1, cell_clients=2, durability="fsync", faults=("slow disk",)),
+    "a client must repeat a removal while the syncs of its first attempt are slow, and no other client writes the key",
 )
 def a_repeat_relies_on_an_unsynced_attempt(patches: Patches) -> None:
     def read(self: Any, bucket: Any, placement: Any) -> None:

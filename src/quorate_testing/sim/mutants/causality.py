@@ -196,7 +196,12 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
     genuine = patches.replace(NodeVersions, "coordinate", coordinate)
 
 
-@mutant("Replicas do not report values that a put should have replaced.", (Check.WRITE_ORDER,))
+@mutant(
+    "Replicas do not report values that a put should have replaced.",
+    (Check.WRITE_ORDER,),
+    SimOptions(seconds=10, nodes=3, clients=10, faults=("bridge",)),
+    "the coordinator of a put must have missed an acknowledged write",
+)
 def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
     patches.replace(second_round, "context_to_replace", lambda own, record, last_write_wins, elements_follow: None)
 

@@ -23,7 +23,12 @@ _WITH_SKIPPED_DAYS = SimOptions(seconds=30, faults=(DAYS,))
 _WHY_THESE_OPTIONS = "tombstones are removed only after days"
 
 
-@mutant("Merges drop tombstones.", (Check.LOST_WRITE,))
+@mutant(
+    "Merges drop tombstones.",
+    (Check.LOST_WRITE,),
+    SimOptions(seconds=5, clients=10, faults=("partition",)),
+    "replicas must merge a delete that no later write replaces",
+)
 def sync_forgets_tombstones(patches: Patches) -> None:
     def sync(left: Record, right: Record) -> Record:
         return _without_tombstones(genuine(left, right))

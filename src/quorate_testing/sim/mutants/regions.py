@@ -19,7 +19,7 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.mutants.trees import disable_anti_entropy
 
 _WITH_REGION_CUTS: Final = SimOptions(seconds=20, regions=2, faults=(REGION_CUT, "kill"))
-_WITH_SKIPPED_DAYS: Final = SimOptions(seconds=60, regions=2, faults=(DAYS,))
+_WITH_SKIPPED_DAYS: Final = SimOptions(seconds=20, clients=3, regions=2, faults=(DAYS,))
 _WHY_THESE_OPTIONS: Final = "most seeds have one region"
 
 
