@@ -202,6 +202,16 @@ def test_joined_commands_reply_and_store_like_single_commands(seed: int) -> None
         assert abs(client.call("TTL", f"b:p{number}k") - expected_ttl) <= (expected_ttl > 0), form
 
 
+def test_a_batch_of_overwrites_that_all_fail_gets_their_errors_and_changes_nothing() -> None:
+    client = SlowSyncs("siblings").client(2)
+    invalid = ["SET b:k new EX 0", "SETEX b:k soon new"]
+    errors = [client.pipeline(line)[0] for line in invalid]
+    assert all(isinstance(error, Exception) for error in errors)
+    assert repr(client.pipeline("SET b:k old", *invalid)[1:]) == repr(errors)
+    assert repr(client.pipeline("MULTI", *invalid, "EXEC")[-1]) == repr(errors)
+    assert client.call("GET", "b:k") == b"old"
+
+
 @pytest.mark.every_case
 @pytest.mark.parametrize("after_ms", [5, 15, 25])
 def test_a_pipeline_on_one_key_runs_once_and_in_order_if_the_leader_dies(after_ms: int) -> None:

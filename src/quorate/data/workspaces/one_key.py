@@ -74,11 +74,11 @@ class KeyWorkspace(Workspace):
 
     def as_overwrite(self) -> PutRequest | None:
         """Return an ordinary put with the batch's effect, if no reply depends on what the key held. Otherwise None."""
-        if self._has_used_read or self.need() is not BatchNeed.QUORUM:
+        if self._has_used_read or not self.replacement or self.need() is not BatchNeed.QUORUM:
             return None
         bucket, name = self._key
         after = self._drafts[self._key].read(name, self._now_ms)
-        if after.collection is not None or not self.replacement:
+        if after.collection is not None:
             return None
         if not after.siblings:
             return PutRequest(bucket, name, changes=DELETE)
