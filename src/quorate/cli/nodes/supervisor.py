@@ -296,7 +296,8 @@ class Supervisor:
             ]
             if self._children and len(left_cluster) == len(self._children):
                 return OK
-            self._print_notice(f"No {self.what} is left.", "red")
+            had_started = any(child.ready for child in self._children.values())
+            self._print_notice(f"No {self.what} {'is left' if had_started else 'has started'}.", "red")
             return ERROR
         self._print_notice(f"Stopping the {self.what}s; Ctrl-C again kills them.", "yellow")
         for child in self._running_children():
@@ -460,7 +461,7 @@ class FaultControl:
         state = state_of(child)
         if action not in ALLOWED_ACTIONS_BY_STATE[state]:
             possible = ", ".join(ALLOWED_ACTIONS_BY_STATE[state])
-            return LocalRefusal("refused", f"{name} is {state}: it cannot {action}, only {possible}")
+            return LocalRefusal("refused", f"{name} is {state}, so {action} does not apply. These do: {possible}")
         was_just_added = name in self._requests and self._requests[name].action == "add"
         self._record_request(name, cast(LocalAction, action))
         match action:

@@ -59,7 +59,8 @@ def _bucket_plans(plan: KeyPlan) -> list[_BucketPlan]:
 def describe_losses(backup: Backup, plan: KeyPlan) -> Iterator[str]:
     for bucket in plan.counts:
         if plan.count(bucket, *WRITES):
-            yield f"bucket '{printable(bucket)}' returns to {backup.title}: {_describe_steps(plan, bucket)}"
+            steps = _describe_steps(plan, bucket)
+            yield f"the selected keys of bucket '{printable(bucket)}' return to {backup.title}: {steps}"
     for reason, count in plan.left_by_reason():
         yield f"this leaves {keys_text(count)} {reason}"
 
