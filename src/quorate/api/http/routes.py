@@ -53,11 +53,12 @@ COMMON_ANSWERS = (
     _problem_answer(400, "The request is malformed; `detail` says how."),
     _problem_answer(401, "A password is configured, and the request has none, or a wrong one."),
     _problem_answer(403, "The user lacks the required right."),
+    _problem_answer(414, "The path and query are too long."),
     _problem_answer(
         421, "The Host header has an unknown name. Use the node's address, or add the name to `http_hosts`."
     ),
     _problem_answer(429, "Too many wrong passwords came from this address.", "Retry-After"),
-    _problem_answer(431, "Request line and header fields are too large."),
+    _problem_answer(431, "The header fields are too large."),
 )
 """The responses that any route can give."""
 COMMON_WRITE_ANSWERS = (
