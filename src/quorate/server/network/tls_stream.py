@@ -17,7 +17,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, Final, cast
 
-from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, KIB
+from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, COMMAND_PROGRESS_BYTES_MIN, KIB
 
 _RECORD_BYTES: Final = 16 * KIB
 _PIECE_BYTES: Final = 2 * _RECORD_BYTES
@@ -163,11 +163,22 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         with suppress(ssl.SSLError):
             self._session.unwrap()
         self._send_records()
-        self._goodbye_timer = self._loop.call_later(CLIENT_GOODBYE_TIMEOUT_MS / 1000, self.abort)
+        self._start_goodbye_timer()
         if has_input_ended:
             self._tcp.close()
         else:
             self._tcp.resume_reading()
+
+    def _start_goodbye_timer(self) -> None:
+        unsent_bytes = self.get_write_buffer_size()
+
+        def on_timeout() -> None:
+            if unsent_bytes - self.get_write_buffer_size() >= COMMAND_PROGRESS_BYTES_MIN:
+                self._start_goodbye_timer()
+            else:
+                self.abort()
+
+        self._goodbye_timer = self._loop.call_later(CLIENT_GOODBYE_TIMEOUT_MS / 1000, on_timeout)
 
     def abort(self) -> None:
         self._tcp.abort()

@@ -105,6 +105,26 @@ def test_a_client_that_never_reads_is_closed() -> None:
     assert session.transport.aborted
 
 
+@pytest.mark.parametrize("state", ["backlog", "half close", "QUIT"])
+def test_a_slow_reader_is_closed_only_once_it_stops_reading(state: str) -> None:
+    session = Session()
+    session.transport.taken = False
+    session.receive(command("ECHO", bytes(limits.MIB)))
+    if state == "backlog":
+        session.connection.pause_writing()
+    elif state == "half close":
+        session.close_its_side()
+    else:
+        session.receive(command("QUIT"))
+    for _ in range(10):
+        session.pass_time(limits.COMMAND_TIMEOUT_MS // 4)
+        session.transport.written = [b"".join(session.transport.written)[limits.COMMAND_PROGRESS_BYTES_MIN // 2 :]]
+    assert not session.transport.aborted
+    for _ in range(6):
+        session.pass_time(limits.COMMAND_TIMEOUT_MS // 4)
+    assert session.transport.aborted
+
+
 def test_a_protocol_error_is_answered_in_order_and_closes_the_connection() -> None:
     session = Session()
     session.store.mode = "held"

@@ -12,6 +12,7 @@ from collections.abc import Coroutine
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import uvloop
@@ -209,6 +210,23 @@ def test_a_client_that_never_confirms_the_close_is_dropped(ground: EchoPort, mon
             ground.echo.transport.close()
             await ground.lost.wait()
             assert client.read_all() == b""
+
+    ground.run(work())
+
+
+def test_a_closed_connection_waits_for_a_client_that_keeps_reading(ground: EchoPort) -> None:
+    async def work() -> None:
+        reader, writer = await ground.connect(tls=True)
+        writer.write(b"p")
+        await ground.paused.wait()
+        transport = ground.echo.transport
+        transport.write(bytes(32 * MIB))
+        with patch.object(asyncio.get_running_loop(), "call_later") as call_later:
+            transport.close()
+            await reader.readexactly(16 * MIB)
+            _, on_timeout = call_later.call_args.args
+            on_timeout()
+        assert await reader.read() == bytes(16 * MIB)
 
     ground.run(work())
 
