@@ -7,9 +7,10 @@ import os
 import signal
 import subprocess
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -128,20 +129,24 @@ class Clients:
         request = urllib.request.Request(f"{self._rack.url(1)}/v1/buckets/app/keys/http{number}", b"v", method="PUT")
         self._http.open(request, timeout=EVENT_TIMEOUT_S).close()
 
-    def write_until_power_cut(self, is_time: Callable[[], bool] = lambda: True) -> None:
-        """Write until `is_time()`, and cut the power while all clients are busy. Then start the cluster again."""
+    def write_once(self, kind: str) -> None:
+        number = next(self._numbers)
+        self._writes[kind](number)
+        self.acknowledged[kind].append(number)
+
+    def write_until_power_cut(self, is_time: Callable[[], bool] = lambda: True, idle: Collection[str] = ()) -> None:
+        """Write until `is_time()`, and cut the power while all but the `idle` clients are busy. Then start again."""
         is_cut = Event()
+        kinds = [kind for kind in self._writes if kind not in idle]
 
         def write(kind: str) -> None:
             while not is_cut.is_set():
-                number = next(self._numbers)
                 with suppress(Exception):  # Each library has its own errors, and a failed write promises nothing.
-                    self._writes[kind](number)
-                    self.acknowledged[kind].append(number)
+                    self.write_once(kind)
 
-        wanted = {kind: len(numbers) + WRITES_BEFORE_A_CUT for kind, numbers in self.acknowledged.items()}
-        with ThreadPoolExecutor(len(self._writes)) as pool:
-            for kind in self._writes:
+        wanted = {kind: len(self.acknowledged[kind]) + WRITES_BEFORE_A_CUT for kind in kinds}
+        with ThreadPoolExecutor(len(kinds)) as pool:
+            for kind in kinds:
                 pool.submit(write, kind)
             try:
                 eventually("all write", lambda: all(len(self.acknowledged[kind]) >= wanted[kind] for kind in wanted))
@@ -252,9 +257,12 @@ def test_the_same_power_cut_loses_writes_with_durability_os(start: Start) -> Non
     """This is the control. The cut may come just after the sync of each second, so it gets three attempts."""
     rack, clients = start()
     rack.command("bucket", "set", "app", "durability=os")
+    synced = {"MULTI", "boto3"}
     for _ in range(3):
-        clients.write_until_power_cut()
+        for kind in synced:
+            patiently(partial(clients.write_once, kind))
+        clients.write_until_power_cut(idle=synced)  # All buckets share a log, so their syncs would save the others too.
         if lost := clients.lost_writes():
-            assert not {"MULTI", "boto3"} & lost.keys(), "the other buckets still have the default"
+            assert not synced & lost.keys(), "the other buckets still have the default"
             return
     pytest.fail("the power cuts discarded nothing, so the other tests prove nothing")
