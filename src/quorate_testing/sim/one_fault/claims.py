@@ -125,13 +125,16 @@ class ClaimSimulation(OneFaultSimulation):
         hosts = self._rng.sample(self._hosts, len(self._hosts))
         sides = [hosts[:2], hosts[2:]]
         self._note(KIND_FAULT, f"FAULT partition of {sides}")
-        for pair in self._links_of([number for host in sides[0] for number in host]):
+        links = self._links_of([number for host in sides[0] for number in host])
+        for pair in links:
             self.cluster.network.block(*pair)
         self._advance_to_change(_PARTITION_SETTLES_MS)
         for side in [side for side in sides if len(side) > 1]:
             for place, form in enumerate(_WRITES_IN_PARTITION * 2):
                 words = tuple(form.format(key=f"{self._rng.choice(_BUCKETS)}:apart{place}").split())
                 self._check_accepted(self._rng.choice(self._rng.choice(side)), words)
+        for pair in links:  # The check for leaks needs a whole cluster.
+            self.cluster.network.unblock(*pair)
 
     def _check_accepted(self, number: int, words: Words) -> None:
         answers: list[list[Any]] = []
