@@ -4,15 +4,18 @@ sent."""
 from __future__ import annotations
 
 import asyncio
+import math
 import signal
 import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from quorate.adapters.runtime.system import SystemClock
 from quorate.base.limits import MIB, PEER_OUTPUT_BYTES_MAX, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.codec import PING
@@ -122,6 +125,31 @@ def test_a_node_does_not_mistake_its_own_stall_for_a_silent_peer(run: Callable[[
                 await low.until(lambda expected=number + 1: len(low.handler.messages) == expected)  # type: ignore[misc]
             assert low.handler.connections_of(2) == high.handler.connections_of(1) == ["connected"]
             assert low.handler.ages_ms[-1] < PEER_SILENCE_TIMEOUT_MS
+
+    run(main())
+
+
+def test_the_messages_of_a_machine_that_was_suspended_do_not_stay_old(run: Callable[[Any], None]) -> None:
+    real = SystemClock()
+    clock = SimpleNamespace(missed_ms=0, wall_ms=real.wall_ms)
+    clock.monotonic_ms = lambda: real.monotonic_ms() - clock.missed_ms
+
+    async def main() -> None:
+        both = members_on_free_ports()
+        suspended, other = Peer(1, both, clock=clock), Peer(2, both)
+        async with running_peers(suspended, other):
+            await suspended.until_connected(2)
+            await other.until_connected(1)
+            age = suspended.transport.connections[2]._frame_age
+            async with asyncio.timeout(WAIT_SECONDS):
+                while math.isinf(age._confirmed_offset_ms):  # noqa: ASYNC110 - pings raise no event
+                    await asyncio.sleep(0.05)
+            clock.missed_ms = 60_000
+            await other.until(lambda: other.handler.connections_of(1).count("connected") == 2)
+            await suspended.until_connected(2)
+            suspended.transport.send(2, WriteReply(1, 0))
+            await other.until(lambda: bool(other.handler.messages))
+            assert other.handler.ages_ms[-1] < PEER_SILENCE_TIMEOUT_MS
 
     run(main())
 

@@ -46,7 +46,7 @@ class Peer:
             codec=CODEC,
             members=changes.get("knows", members),
             handler=self.handler,
-            clock=SystemClock(),
+            clock=changes.get("clock") or SystemClock(),
             rng=SeededRng(number),
             scheduler=changes.get("scheduler") or LoopScheduler(asyncio.get_running_loop()),
             is_stopping=lambda: self.is_stopping,

@@ -166,7 +166,24 @@ def test_clock_drift_does_not_increase_the_computed_frame_age() -> None:
     """The sender's clock loses 200 ppm; after a day that would be 17 seconds."""
     age = FrameAge()
     ages = [age.of(second * 1000 * (1 - 200e-6), second * 1000 + 1.0) for second in range(0, 86_400, 60)]
-    assert max(ages) < 0.1
+    assert max(ages) < 0.1 and not age.has_lost_time
+
+
+@pytest.mark.parametrize("interval_ms", [1, 100, 1_000])
+@pytest.mark.parametrize(("suspended_ms", "is_noticed"), [(0, False), (100, False), (400, True), (2_000, True)])
+def test_a_node_notices_that_its_clock_stood_still(interval_ms: int, suspended_ms: int, is_noticed: bool) -> None:
+    age, seen = FrameAge(), []
+    for sent_ms in range(0, 8_000, interval_ms):
+        age.of(sent_ms, sent_ms - min(suspended_ms, max(0, sent_ms - 3_000)))
+        seen.append(age.has_lost_time)
+    assert any(seen) == is_noticed
+
+
+def test_neither_a_slow_start_nor_the_end_of_a_long_queue_counts_as_lost_time() -> None:
+    age = FrameAge()
+    for second, delay_ms in enumerate([900, 1_200, 600, 1, 1, *[2_000] * 600, 1_000, 1, 1]):
+        age.of(2_000 * second, 2_000 * second + delay_ms)
+        assert not age.has_lost_time
 
 
 @examples(25)

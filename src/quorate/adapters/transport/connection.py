@@ -373,6 +373,8 @@ class PeerConnection:
 
     def _on_messages_frame(self, sent_ms: float, body: Body) -> None:
         age_ms = self._frame_age.of(sent_ms, self.received_ms)
+        if self._frame_age.has_lost_time:
+            raise PeerError("this machine's clock has stood still, so the peer would take its requests for expired")
         self.counters.frames_in += 1
         if len(body) == 1 and bytes(body) in SIGNALS:
             self._owner.connection_signalled(self, bytes(body))

@@ -211,6 +211,9 @@ class Network:
         self.frames_delivered += 1
         receiver.received[source] = receiver.received.get(source, 0) + 1
         age_ms = connection.record_arrival(target, sent_ms, receiver.clock.monotonic_ms())
+        if connection.has_lost_time(target):
+            self._close(connection, target, source, tell=True)
+            return
         self._trace.event(
             self._loop.now_us, target, KIND_FRAME, frame, lambda: f"n{source} → n{target}  {_describe_frame(frame)}"
         )

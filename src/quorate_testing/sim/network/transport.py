@@ -53,6 +53,9 @@ class Connection:
         self.heard_ms[receiver] = received_ms
         return self._frame_ages[receiver].of(sent_ms, received_ms)
 
+    def has_lost_time(self, receiver: int) -> bool:
+        return self._frame_ages[receiver].has_lost_time
+
 
 class Carrier(Protocol):
     """The part of the simulated network that a transport uses."""
