@@ -34,6 +34,7 @@ class FrameAge:
         self._last_received_ms = 0.0
         self._confirmed_offset_ms = -inf
         """A baseline that a later frame has matched. The first ones may be too high, as starting nodes are busy."""
+        self._confirmed_ms = 0.0
         self._compared_ms = -inf
         self.has_lost_time = False
         """True if our own clock has stood still since the connection began."""
@@ -47,7 +48,9 @@ class FrameAge:
                 self._compared_ms = received_ms
                 if smallest_ms - difference_ms < _CONFIRMATION_ERROR_MS:
                     self._confirmed_offset_ms = difference_ms
-            self.has_lost_time = difference_ms < self._confirmed_offset_ms - LOST_MS_MAX
+                    self._confirmed_ms = received_ms
+            drift_ms = (received_ms - self._confirmed_ms) * CLOCK_DRIFT_RATE
+            self.has_lost_time = difference_ms < self._confirmed_offset_ms - drift_ms - LOST_MS_MAX
             smallest_ms = difference_ms
         self._baseline_offset_ms = smallest_ms
         self._last_received_ms = received_ms

@@ -179,6 +179,13 @@ def test_a_node_notices_that_its_clock_stood_still(interval_ms: int, suspended_m
     assert any(seen) == is_noticed
 
 
+def test_drift_during_a_long_silence_does_not_count_as_lost_time() -> None:
+    age = FrameAge()
+    for sent_ms in (0, 1_000, 2_000, 86_400_000):
+        age.of(sent_ms, sent_ms * (1 - 200e-6))
+        assert not age.has_lost_time
+
+
 def test_neither_a_slow_start_nor_the_end_of_a_long_queue_counts_as_lost_time() -> None:
     age = FrameAge()
     for second, delay_ms in enumerate([900, 1_200, 600, 1, 1, *[2_000] * 600, 1_000, 1, 1]):
