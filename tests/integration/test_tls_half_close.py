@@ -1,4 +1,4 @@
-"""A TLS client that closes only its sending side, like `socat`, gets all its replies."""
+"""A TLS client that closes only its sending side, like socat, gets all its replies."""
 
 import re
 import socket

@@ -1,6 +1,6 @@
 """The server's side of one TLS connection, which behaves towards its protocol as a TCP connection does.
 
-The event loop's own TLS closes both directions when the client closes one, so a client such as `socat` would get no
+The event loop's own TLS closes both directions when the client closes one, so a client such as socat would get no
 reply. Here, a closing alert or the end of the TCP stream only ends the input. The alert is optional, because every
 request states its own length.
 

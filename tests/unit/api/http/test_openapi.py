@@ -104,8 +104,8 @@ def test_every_error_that_the_code_raises_is_declared_by_some_route() -> None:
     declared = {
         answer.status for route in ROUTES for answer in (*route.answers, *COMMON_ANSWERS, *COMMON_WRITE_ANSWERS)
     }
-    # A wrong method (405), an internal error (500) and faults of the framing belong to no particular route.
-    assert {status for status, _ in PROBLEMS.values()} - declared == {405, 414, 500, 501}
+    # A wrong method (405), an internal error (500) and an unknown transfer coding belong to no particular route.
+    assert {status for status, _ in PROBLEMS.values()} - declared == {405, 500, 501}
 
 
 def test_every_request_and_response_type_has_a_schema_in_the_openapi_document() -> None:
