@@ -416,9 +416,11 @@ class FaultControl:
     async def answer(self, asker: Child, question: dict[str, Any]) -> None:
         """Apply the action in `question`, if any. Reply to `asker` with the nodes' states, or with a refusal."""
         name, action = question.get("node"), question.get("action")
-        result: LocalNodes | LocalRefusal = self.nodes()
-        if name is not None or action is not None:
-            async with self._one_action:
+        # A mere question waits too. Halfway through a wipe or a start, the node would seem to have ended by itself.
+        async with self._one_action:
+            if name is None and action is None:
+                result: LocalNodes | LocalRefusal = self.nodes()
+            else:
                 result = await self._apply_action(str(name), str(action))
         what = "refusal" if isinstance(result, LocalRefusal) else "answer"
         send_to_child(asker, {"id": question.get("id"), what: result})

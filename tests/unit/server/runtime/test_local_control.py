@@ -195,6 +195,28 @@ def test_an_added_node_that_is_killed_stays_listed_only_if_it_has_joined(
     assert [node.name for node in control.nodes().nodes] == listed
 
 
+@pytest.mark.parametrize(("state", "action"), [("running", "wipe"), ("ended", "start")])
+def test_a_node_that_is_being_restarted_on_request_is_never_listed_as_ended(
+    tmp_path: Path, state: str, action: str
+) -> None:
+    children = {"n1": FakeChild(name="n1"), "n2": FakeChild(state)}
+    children["n2"].spec = NodeSpec("n2", [], tmp_path)
+    questions = []
+
+    async def start(spec: NodeSpec) -> None:
+        questions.append(asyncio.create_task(control.answer(children["n1"], {"id": 2})))
+        await asyncio.sleep(0)
+        children[spec.name] = FakeChild("starting")
+
+    async def act_and_ask() -> None:
+        await control.answer(children["n1"], {"id": 1, "node": "n2", "action": action})
+        await asyncio.gather(*questions)
+
+    control = FaultControl(children, start, lambda text: None)
+    asyncio.run(act_and_ask())
+    assert [line["answer"]["nodes"][1]["state"] for line in children["n1"].process.stdin.lines] == ["starting"] * 2
+
+
 class FakeControl:
     def nodes(self, reply: Any) -> None:
         reply(ALL_NODES)
