@@ -1,10 +1,17 @@
-"""Finds the large ranges of a store, from the size counters where they suffice."""
+"""Finds the empty and the large ranges of a store, from the size counters where they suffice."""
 
 from __future__ import annotations
 
 from quorate.replica.sizes.counters import SizeCounters, is_shared
 from quorate.replica.streamer import Range, RangeStreamer
 from quorate.storage.envelope import HEADER_BYTES
+
+
+def may_have_records(counters: SizeCounters, keys: Range) -> bool:
+    """False if `keys`, which covers whole buckets of one partition, certainly has no intact record, live or dead."""
+    start, end = keys
+    sizes = counters.partitions[start[0] << 8 | start[1]]
+    return sizes.recount_from is not None or sizes.shared > 0 or any(start <= prefix < end for prefix in sizes.tallies)
 
 
 async def has_more_records(counters: SizeCounters, streamer: RangeStreamer, keys: Range, count: int) -> bool:

@@ -141,12 +141,15 @@ class RangeStreamer:
 
     # --- scan ---
 
-    def records(self, ranges: Iterable[Range], pace: Pace | None = None) -> _PacedScan[Chunk]:
+    def records(
+        self, ranges: Iterable[Range], pace: Pace | None = None, wants: Callable[[Range], bool] = bool
+    ) -> _PacedScan[Chunk]:
         """Scan the records in `ranges`, bypassing the cache. Damaged ones are reported, so anti-entropy restores them.
 
-        Without `pace`, each chunk waits for the rate limiter of background work.
+        Without `pace`, each chunk waits for the rate limiter of background work. `wants` is asked as the scan reaches
+        each range. It can save the seek, which reads a whole neighbouring value even if the range is empty.
         """
-        return _PacedScan(self, self._record_chunks(ranges), pace or self.admit)
+        return _PacedScan(self, self._record_chunks(ranges, wants), pace or self.admit)
 
     def snapshot(self, keys: Range, pace: Pace | None = None) -> _PacedScan[Chunk]:
         """Like `records`, but reads ahead from a snapshot. This scan waits far less for the disk, but a record may be
@@ -230,15 +233,15 @@ class RangeStreamer:
             with suppress(DamagedRecord):
                 self._storage.records.read(key, remember=False)
 
-    def _record_chunks(self, ranges: Iterable[Range]) -> Iterator[Chunk]:
+    def _record_chunks(self, ranges: Iterable[Range], wants: Callable[[Range], bool]) -> Iterator[Chunk]:
         """Read `ranges` in chunks. Small ranges share a chunk, and each seek counts as a record towards its limit."""
         chunk, seeks, time = Chunk(), 0, self.begin_slice()
         for start, end in ranges:
-            position = start
+            position, is_wanted = start, wants((start, end))
             while position < end:
                 if not seeks:
                     self._storage.commits.flush()
-                position = self._read_into(chunk, position, end)
+                position = self._read_into(chunk, position, end) if is_wanted else end
                 seeks += 1
                 if position < end or chunk.count + seeks >= CHUNK_RECORDS or time.is_over():
                     yield chunk

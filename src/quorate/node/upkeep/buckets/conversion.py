@@ -44,7 +44,7 @@ from quorate.node.upkeep.buckets.converted_partitions import REPLICA_TIMEOUT_MS,
 from quorate.node.upkeep.buckets.partition_walk import PartitionWalk
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.replica.pages.store import PageStore
-from quorate.replica.range_sizes import has_more_records
+from quorate.replica.range_sizes import has_more_records, may_have_records
 from quorate.replica.retries.deduplication import attempts_in_doubt
 from quorate.replica.streamer import (
     CHUNK_RECORDS,
@@ -185,7 +185,8 @@ class Conversion(Component):
         self._report_progress(0)
         await self._spread_hints(rank, pace)
         small = sorted(set(range(self._view.ring.partitions)).difference(large))
-        async for chunk in self._streamer.records(_key_ranges_of(bucket, small), pace):
+        is_wanted = partial(may_have_records, self._storage.sizes)
+        async for chunk in self._streamer.records(_key_ranges_of(bucket, small), pace, is_wanted):
             await self._spread_records(self._copies_to_convert(chunk), rank, self._ports.clock.monotonic_ms())
             if chunk.copies and not large:
                 self._report_progress(int.from_bytes(chunk.copies[-1].key[:2], "big"))

@@ -13,6 +13,7 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
+from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.ring.transition import Stage
@@ -37,6 +38,7 @@ from tests.support.clusters.conversion_cluster import (
     stall_conversions,
 )
 from tests.support.clusters.membership_cluster import MembershipCluster
+from tests.support.clusters.small_machine import DictEngine
 from tests.support.protocols.cluster_client import session_of
 
 MODES = ("siblings", "lww", "none")
@@ -635,3 +637,24 @@ def test_a_conversion_continues_when_a_disk_becomes_readable_again(monkeypatch: 
         lambda: {conflicts_at(cluster, number) for number in cluster.running()} == {"lww"}, "the change ends"
     )
     assert last_value(cluster, 2, b"k") == b"v"
+
+
+def test_a_conversion_seeks_only_where_the_bucket_has_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A seek reads the neighbouring value, which may have megabytes, and every new table is a conversion."""
+    cluster = MembershipCluster(3)
+    cluster.world.run(3_000)
+    put_value_beside_tombstone(cluster, b"k")
+    for number in range(50):
+        cluster.put(1, b"%d" % number, b"v", bucket=b"other")
+    sought: set[bytes] = set()
+    scan = DictEngine.scan
+
+    def recording_scan(engine: DictEngine, space: Space, start: bytes, *more: Any, **named: Any) -> Any:
+        if space == Space.DATA and start[2:4] == b"\x01b":
+            sought.add(start[:2])
+        return scan(engine, space, start, *more, **named)
+
+    monkeypatch.setattr(DictEngine, "scan", recording_scan)
+    convert_bucket(cluster, "none")
+    assert len(sought) == 1
+    assert cluster.values(2, b"k") == [b"new"]
