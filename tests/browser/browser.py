@@ -56,6 +56,7 @@ class Page:
             self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED_STATES, "the node has answered")
         except TimeoutException as error:
             error.add_note(f"The page shows {self.text('connection')!r}, and logs {self.driver.traffic.errors}")
+            error.add_note(self.driver.execute_script("return `It is ${document.visibilityState}`"))
             raise
 
     def set_headers(self, headers: dict[str, str]) -> None:
