@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.error import HTTPError
@@ -382,6 +383,17 @@ def test_the_banner_gives_the_nodes_advice_only_for_faults_that_were_not_request
         assert summary(*requested) == ("info", False)
     for real in (("ended", "start"), ("running", "heal")):
         assert summary(*real) == ("warning", True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("senders", "level"), [(["n3"], "info"), (["n2"], "warning"), (["n2", "n3"], "warning")])
+def test_the_banner_raises_no_alarm_while_a_healed_node_delivers_its_hints(page, senders, level):
+    status = status_under(["n1", "n2", "n3"], lambda one, other: False)
+    reason = f"{', '.join(senders)} is still delivering writes that this node has missed"
+    status["members"][0]["report"] |= {"not_ready_because": reason, "awaits_hints_from": senders}
+    processes = [{"name": "n3", "state": "running", "request": {"action": "heal", "unix_ms": time.time() * 1000}}]
+    found = page.driver.execute_async_script(EXPLAIN, status | {"warnings": [], "processes": processes})
+    assert found["level"] == level
 
 
 @pytest.mark.slow

@@ -38,7 +38,10 @@ export function explainFaults(cluster, cutByWalk) {
     isUnwell(cluster.members.find((one) => one.name === name).report);
   const requested = [
     ...away.map((one) => faultOf(cluster, one, one.name === cutByWalk)),
-    ...returning.filter(isAffected).map(returnOf),
+    ...returning.filter(isAffected).map(({ name, request }) => returnOf(name, RETURNS[request.action])),
+    ...cluster.members
+      .filter(({ name, report }) => !names.includes(name) && onlyAwaitsHintsFrom(names, report))
+      .map(({ name }) => returnOf(name, "is receiving writes that it has missed")),
   ];
   const disturbed = [...away, ...processes.filter((one) => isRecent(one, UNSTABLE_MS))].map(({ name }) => name);
   const isReallyAway = (name) => real.some(({ nodes }) => nodes.includes(name));
@@ -59,6 +62,11 @@ function followsFrom(names, { kind, nodes }, sides) {
 
 const isUnwell = (report) => report.state !== "up" || report.not_ready_because || report.cannot_vote_because;
 
+/** A node that returns delivers its hints, and their receivers are not ready meanwhile. */
+const onlyAwaitsHintsFrom = (names, report) =>
+  report.not_ready_because?.includes("is still delivering") &&
+  report.awaits_hints_from.every((name) => names.includes(name));
+
 function faultOf(cluster, { name, state }, isOfWalk) {
   const { kind, text, remedy } = FAULTS[state];
   const advice = isOfWalk
@@ -67,10 +75,10 @@ function faultOf(cluster, { name, state }, isOfWalk) {
   return { kind, nodes: [name], text: `${name} ${text}, as requested.`, advice, isRequested: true };
 }
 
-const returnOf = ({ name, request }) => ({
+const returnOf = (name, text) => ({
   kind: "returning",
   nodes: [name],
-  text: `${name} ${RETURNS[request.action]}.`,
+  text: `${name} ${text}.`,
   advice: "This takes a moment, and needs no action.",
   isRequested: true,
 });
