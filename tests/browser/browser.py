@@ -30,6 +30,7 @@ _RETRYABLE_EXCEPTIONS = (
     StaleElementReferenceException,
 )
 _ANSWERED_STATES = ("live", "degraded", "outage", "limited")
+_LOADS_MAX = 5
 DEADLINE_S = max(120.0, EVENT_TIMEOUT_S)
 REPLACE_STATUS = """
 const [fetched, status] = [window.fetch, arguments[0]];
@@ -49,15 +50,23 @@ class Page:
 
     def open(self, view: str = "overview") -> None:
         """Open the page again, without any earlier state."""
-        self.driver.get("about:blank")
-        self.driver.traffic.forget()
-        self.driver.get(f"{self.origin}/ui/#{view}")
-        try:
-            self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED_STATES, "the node has answered")
-        except TimeoutException as error:
-            error.add_note(f"The page shows {self.text('connection')!r}, and logs {self.driver.traffic.errors}")
-            error.add_note(self.driver.execute_script("return `It is ${document.visibilityState}`"))
-            raise
+        traffic = self.driver.traffic
+
+        def has_answered() -> bool:
+            return self.attribute("connection", "data-state") in _ANSWERED_STATES
+
+        for _ in range(_LOADS_MAX):
+            self.driver.get("about:blank")
+            traffic.forget()
+            self.driver.get(f"{self.origin}/ui/#{view}")
+            try:
+                self.until(lambda: has_answered() or traffic.has_network_changed, "the node has answered")
+            except TimeoutException as error:
+                error.add_note(f"The page shows {self.text('connection')!r}, and logs {traffic.errors}")
+                raise
+            if has_answered():
+                return
+        raise AssertionError("the machine's network has changed during every load of the page")
 
     def set_headers(self, headers: dict[str, str]) -> None:
         """Close the page, and add these headers to later requests. An open page would poll with the wrong credentials,

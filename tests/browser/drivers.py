@@ -30,16 +30,20 @@ class Traffic:
     def __init__(self, driver: Any) -> None:
         self.errors: list[str] = []
         self.urls: list[str] = []
+        self.has_network_changed = False
+        """True if Chromium has aborted a request, as it does whenever another test adds a network interface."""
         self._since_ms = 0.0
         driver.script.add_preload_script(_LOG_POLICY_VIOLATIONS)
         driver.script.add_console_message_handler(self._on_log_entry)
         driver.script.add_javascript_error_handler(self._on_log_entry)
         driver.network.add_event_handler("before_request", self._on_request)
         driver.network.add_event_handler("response_started", self._on_response)
+        driver.network.add_event_handler("fetch_error", self._on_failure)
 
     def forget(self) -> None:
         """Drop all events until now, including those that are still on their way from the browser."""
         self._since_ms = time.time() * 1_000
+        self.has_network_changed = False
         self.take()
 
     def take(self) -> tuple[list[str], list[str]]:
@@ -61,6 +65,9 @@ class Traffic:
         # The browser answers 401 with its password.
         if status >= 400 and status != 401 and event["timestamp"] >= self._since_ms:
             self.errors.append(f"{url} has a status of {status}")
+
+    def _on_failure(self, event: Any) -> None:
+        self.has_network_changed |= "ERR_NETWORK_CHANGED" in str(event)
 
 
 class Chromium(webdriver.Chrome):
