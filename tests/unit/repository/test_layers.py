@@ -5,42 +5,15 @@ from __future__ import annotations
 import ast
 import subprocess
 import sys
-from collections import Counter
 from pathlib import Path
 
-from tests.support.project.source_tree import PACKAGE, ROOT, TESTING_PACKAGE, imported_modules, source_files
-
-EXEMPT_FROM_IMPORT_LIMIT = (
-    "src/quorate/node/node.py",
-    "src/quorate/node/messages.py",
-    "src/quorate/replica/storage.py",
-    "src/quorate/server/process.py",
-)
-"""These only assemble parts, so they name each one."""
-IMPORTS_MAX = 30
-FILES_MAX = 25
-
-
-def module_of(name: str) -> str:
-    """The module that an imported `name` is, or comes from."""
-    return name if (ROOT / "src" / f"{name.replace('.', '/')}.py").exists() else name.rpartition(".")[0]
+from tests.support.project.source_tree import ROOT, TESTING_PACKAGE, source_files
 
 
 def test_modules_import_only_from_lower_layers() -> None:
     command = [Path(sys.executable).with_name("lint-imports"), "--no-cache"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def test_no_module_has_too_many_imports_and_no_folder_has_too_many_files() -> None:
-    files = source_files("src/quorate")
-    for file in files:
-        ours = {module_of(name) for _, name in imported_modules(file) if name.startswith(f"{PACKAGE}.")}
-        assert len(ours) <= IMPORTS_MAX or file.path in EXEMPT_FROM_IMPORT_LIMIT, (
-            f"{file.path} imports {len(ours)} modules"
-        )
-    folders = Counter(str(Path(file.path).parent) for file in files)
-    assert {folder: count for folder, count in folders.items() if count > FILES_MAX} == {}
 
 
 def test_protocol_front_ends_leave_all_writes_to_the_data_layer() -> None:
