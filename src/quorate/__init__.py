@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from quorate.dynamo.ring.ring import Ring
     from quorate.local_cluster import LocalCluster, local
 
-__version__ = "0.17.0"
+__version__ = "0.18.0"
 
 __all__ = [
     "BatchError",
