@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp import batches as exec_plans
+from quorate.base.steps import Divided
 from quorate.data.transactions import one_key
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.available.merging import batches
@@ -22,7 +23,10 @@ WHY_THESE_OPTIONS: Final = "only this workload races batches on one always-writa
 
 @mutant("A MULTI on one key runs command by command.", (ALL_OR_NOTHING, COLLECTED), HEALTHY, WHY_THESE_OPTIONS)
 def a_multi_on_one_key_interleaves(patches: Patches) -> None:
-    patches.replace(exec_plans, "LEVEL_0_17", 1_000)
+    def plan_each_command_alone(connection: object, commands: list[list[bytes]], key: object) -> Divided[object]:
+        return exec_plans._ExecPlan(None, 0, commands, (yield from exec_plans._measure_commands(commands)))
+
+    patches.replace(exec_plans, "_plan_on_one_key", plan_each_command_alone)
 
 
 @mutant("A batch commits although its key has changed.", (COLLECTED, SERIAL_SCRIPTS), FAULTY, WHY_THESE_OPTIONS)
