@@ -66,7 +66,7 @@ class MockAwsServices(BaseHTTPRequestHandler):
 def main(folder: Path, variables: list[str]) -> None:
     assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this in an empty network namespace"
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    Authority(folder / "ca.crt").issue(folder / "server.pem", "127.0.0.1")
+    Authority(folder / "ca.crt", has_key_usage=False).issue(folder / "server.pem", "127.0.0.1")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(folder / "server.pem")
     server = ThreadingHTTPServer(("127.0.0.1", 0), MockAwsServices)

@@ -296,7 +296,8 @@ def test_a_redis_cluster_is_followed_unless_it_moves_slots(start_redis, importer
 @pytest.mark.slow
 @pytest.mark.parametrize("program", VERSIONS)
 def test_a_redis_that_requires_tls_is_followed_across_a_lost_connection(start_redis, importer, tmp_path, program):
-    authority, certificate, (tls_port,) = Authority(tmp_path / "ca.pem"), tmp_path / "redis.pem", free_ports(1)
+    authority = Authority(tmp_path / "ca.pem", has_key_usage=False)
+    certificate, (tls_port,) = tmp_path / "redis.pem", free_ports(1)
     authority.issue(certificate, "127.0.0.1")
     files = ["--tls-cert-file", certificate, "--tls-key-file", certificate, "--tls-ca-cert-file", authority.path]
     redis, port = start_redis("--tls-port", str(tls_port), *map(str, files), program=program)

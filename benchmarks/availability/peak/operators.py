@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import ssl
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +16,7 @@ from typing import NamedTuple
 from benchmarks.availability.peak.servers import Quorate
 from benchmarks.other_stores import stores
 from benchmarks.shared.local_nodes import free_base_port
+from quorate.client.connections.tls import client_context
 from quorate.net.address import split_address
 from quorate.server.addresses import admin_address
 
@@ -41,7 +41,7 @@ class Operators:
         self._servers = servers
         self._backups = folder / "backups"
         self._probed = [split_address(admin_address(address)) for address in servers.http_addresses]
-        self._tls = ssl.create_default_context(cafile=servers.certificate) if servers.certificate else None
+        self._tls = client_context(servers.certificate) if servers.certificate else None
         self._log = folder / "haproxy.log"
         address = f"127.0.0.1:{free_base_port(1) + 1}"
         (folder / "haproxy.cfg").write_text(self._configure_haproxy(address))

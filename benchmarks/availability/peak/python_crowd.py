@@ -11,7 +11,6 @@ import asyncio
 import itertools
 import json
 import random
-import ssl
 import sys
 import time
 from collections import Counter
@@ -21,6 +20,7 @@ import uvloop
 
 import quorate.aio
 from quorate.base.errors import QuorateError
+from quorate.client.connections.tls import client_context
 
 TICK_S, LATE_S_MAX, BACKOFF_S_MAX = 0.1, 0.05, 0.05
 VALUE = b"v" * 100
@@ -110,7 +110,7 @@ def print_json(document: object) -> None:
 
 
 async def run_crowd(settings: dict[str, Any]) -> None:
-    context = ssl.create_default_context(cafile=settings["certificate"]) if settings["certificate"] else None
+    context = client_context(settings["certificate"]) if settings["certificate"] else None
     login = {"user": settings["user"], "password": settings["password"]} if settings["user"] else {}
     async with quorate.aio.connect(
         settings["addresses"], timeout_ms=settings["timeout_ms"], ssl=context, **login

@@ -6,7 +6,6 @@ import json
 import os
 import secrets
 import signal
-import ssl
 import subprocess
 import time
 import urllib.request
@@ -20,6 +19,7 @@ from benchmarks.availability.peak.cores import Cores
 from benchmarks.large_data.soak_probes import resident_bytes
 from benchmarks.other_stores import stores
 from benchmarks.shared.local_nodes import free_base_port
+from quorate.client.connections.tls import client_context
 from quorate.net.address import split_address
 from quorate_testing.processes import NodeProcess
 
@@ -82,7 +82,7 @@ class Servers:
 
     def post(self, path: str, document: object, headers: dict[str, str] | None = None) -> Any:
         url = f"{'https' if self.certificate else 'http'}://{self.http_addresses[0]}{path}"
-        context = ssl.create_default_context(cafile=self.certificate) if self.certificate else None
+        context = client_context(self.certificate) if self.certificate else None
         request = urllib.request.Request(url, json.dumps(document).encode(), headers or {})
         with urllib.request.urlopen(request, timeout=WAIT_S, context=context) as response:
             return json.load(response)

@@ -37,7 +37,9 @@ def call(method: str, path: str, body: Document | None = None) -> Any:
     }
     url = server + path.format(f"namespaces/{os.environ['NAMESPACE']}")
     request = urllib.request.Request(url, json.dumps(body).encode() if body else None, headers, method=method)
-    tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ACCOUNT / "ca.crt"))
+    context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # The CAs of MicroK8s and older EKS clusters fail strict checks.
+    tls = urllib.request.HTTPSHandler(context=context)
     with urllib.request.build_opener(urllib.request.ProxyHandler({}), tls).open(request, timeout=TIMEOUT_S) as reply:
         return json.load(reply)
 

@@ -41,6 +41,7 @@ from quorate.dynamo.ring.buckets import ALL_REGIONS, DROP_SIBLINGS, EMPTY_SETTIN
 from quorate.dynamo.ring.ring import Ring
 
 if TYPE_CHECKING:
+    from os import PathLike
     from ssl import SSLContext
 
     from quorate.client.calls.asynchronous import AsyncCalls
@@ -821,7 +822,7 @@ def connect(
     seeds: str | Sequence[str] | None = SEEDS_DEFAULT,
     password: str | None = None,
     timeout_ms: float = TIMEOUT_DEFAULT_MS,
-    ssl: SSLContext | bool | None = None,
+    ssl: SSLContext | str | PathLike[str] | bool | None = None,
     user: str | None = None,
     region: str | None = None,
     *,
@@ -841,7 +842,7 @@ def connect(
     defaults to the nearest.
 
     With `ssl=True` or "quorates://host:port", the client uses TLS, and trusts this machine's CAs. For another CA, pass
-    `ssl.create_default_context(cafile="ca.pem")`.
+    its file: `ssl="ca.pem"`. For a client certificate, pass an `ssl.SSLContext`, which the client uses unchanged.
 
     With `tracing=True`, or a `TracerProvider`, each request makes an OpenTelemetry span. Spans contain no values, and
     keys only with `trace_keys`.

@@ -14,7 +14,6 @@ from urllib.parse import unquote
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
-from quorate.client.private_files import refuse_public_secret
 from quorate.client.wire.commands import check_timeout, seed_addresses
 from quorate.client.wire.credentials import credentials
 
@@ -44,7 +43,10 @@ def given_timeout(timeout_ms: float) -> float | None:
 
 
 def connection_options(
-    seeds: str | Sequence[str] | None, user: str | None, password: str | None, ssl: SSLContext | bool | None
+    seeds: str | Sequence[str] | None,
+    user: str | None,
+    password: str | None,
+    ssl: SSLContext | str | os.PathLike[str] | bool | None,
 ) -> tuple[list[str], str | None, SSLContext | None]:
     """Return the seeds as host:port, the credentials, and the TLS context. Raises `CallerError`.
 
@@ -74,6 +76,8 @@ def connection_options(
     found = seed_addresses(addresses), credentials(user or variables.get("QUORATE_USER"), password)
     if ssl is None or ssl is True:
         return *found, _tls_context(bool(secure), variables)
+    if isinstance(ssl, str | os.PathLike):
+        return *found, _tls_context(True, variables, ssl)
     return *found, ssl or None
 
 
@@ -103,20 +107,14 @@ def _split_url(text: object) -> tuple[str, str, list[str]]:
     return scheme, login, [host if ":" in host.rpartition("]")[2] else f"{host}:{_PORT_DEFAULT}" for host in named]
 
 
-def _tls_context(secure: bool, variables: dict[str, str]) -> SSLContext | None:
-    authority, certificate = variables.get("QUORATE_CA"), variables.get("QUORATE_CERTIFICATE")
+def _tls_context(
+    secure: bool, variables: dict[str, str], named_authority: str | os.PathLike[str] | None = None
+) -> SSLContext | None:
+    authority, certificate = named_authority or variables.get("QUORATE_CA"), variables.get("QUORATE_CERTIFICATE")
     flag = variables.get("QUORATE_TLS", "0").strip().lower() not in ("0", "false", "f", "no", "n", "off")
     if not (secure or flag or authority or certificate):
         return None
-    import ssl  # noqa: PLC0415 - it is slow to import, and few programs need it
+    from quorate.client.connections.tls import client_context  # noqa: PLC0415 - `ssl` is slow to import
 
-    variable = "QUORATE_CA"
-    try:
-        context = ssl.create_default_context(cafile=authority)
-        if certificate:
-            variable = "QUORATE_CERTIFICATE"
-            context.load_cert_chain(certificate)
-            refuse_public_secret(certificate, "private key")
-    except OSError as error:
-        raise CallerError(f"{variable} must name a file in PEM format: {error}") from None
-    return context
+    label = "ssl" if named_authority else "QUORATE_CA"
+    return client_context(authority, certificate, labels=(label, "QUORATE_CERTIFICATE"))

@@ -30,6 +30,7 @@ from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
 
 if TYPE_CHECKING:
+    from os import PathLike
     from ssl import SSLContext
 
 
@@ -289,7 +290,7 @@ def connect(
     seeds: str | Sequence[str] | None = SEEDS_DEFAULT,
     password: str | None = None,
     timeout_ms: float = TIMEOUT_DEFAULT_MS,
-    ssl: SSLContext | bool | None = None,
+    ssl: SSLContext | str | PathLike[str] | bool | None = None,
     user: str | None = None,
     region: str | None = None,
     *,

@@ -13,24 +13,24 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
+from quorate.client.connections.tls import client_context
+
 DAY_S = 86_400
 
 
 class Authority:
-    """A CA whose certificate is in the file `path`."""
+    """A CA whose certificate is in the file `path`. Without keyUsage, it fails Python's strict checks."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, has_key_usage: bool = True) -> None:
         self.path = path
         self._name = _to_common_name(path.stem)
         self._private_key = generate_private_key(SECP256R1())
         usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
-        certificate = (
-            self._certificate_builder(self._name, self._private_key, 365 * DAY_S)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .add_extension(usage, critical=True)
-            .sign(self._private_key, SHA256())
-        )
-        path.write_bytes(certificate.public_bytes(Encoding.PEM))
+        builder = self._certificate_builder(self._name, self._private_key, 365 * DAY_S)
+        builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        if has_key_usage:
+            builder = builder.add_extension(usage, critical=True)
+        path.write_bytes(builder.sign(self._private_key, SHA256()).public_bytes(Encoding.PEM))
 
     def issue(self, path: Path, *hosts: str, expires_in_s: float = DAY_S) -> int:
         """Replace the file `path` with a new certificate and key for these hosts. Returns its serial number."""
@@ -50,7 +50,7 @@ class Authority:
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context of a client that trusts only this CA."""
-        return ssl.create_default_context(cafile=self.path)
+        return client_context(self.path)
 
     def _certificate_builder(
         self, subject: x509.Name, key: EllipticCurvePrivateKey, expires_in_s: float

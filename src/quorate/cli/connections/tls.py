@@ -15,7 +15,6 @@ import click
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.common.options import LocalPath, stack_decorators
-from quorate.client.private_files import refuse_public_secret
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.
@@ -52,30 +51,15 @@ def tls_arguments() -> list[str]:
 def tls_context() -> SSLContext | None:
     """Return the TLS context for the options, or None without TLS. Raises `CallerError` if a file cannot be used."""
     authority, certificate = _tls_option_values.get("ca"), _tls_option_values.get("certificate")
-    return client_context(authority, certificate) if _tls_option_values.get("tls") or authority or certificate else None
+    uses_tls = _tls_option_values.get("tls") or authority or certificate
+    return _cached_context(authority, certificate) if uses_tls else None
 
 
 @cache
-def client_context(
-    authority: Path | None, certificate: Path | None, key: Path | None = None, option: str = "--"
-) -> SSLContext:
-    """Build a TLS context from files. Raises `CallerError` if a file is unusable. `option` is the prefix of the option
-    names in that error."""
-    import ssl  # noqa: PLC0415 - see above
+def _cached_context(authority: Path | None, certificate: Path | None) -> SSLContext:
+    from quorate.client.connections.tls import client_context  # noqa: PLC0415 - see above
 
-    try:
-        context = ssl.create_default_context(cafile=authority)
-    except (ssl.SSLError, OSError) as error:
-        raise CallerError(f"{option}ca {authority} holds no CA certificate in PEM format: {error}") from None
-    if certificate is not None:
-        try:
-            context.load_cert_chain(certificate, key)
-            refuse_public_secret(key or certificate, "private key")
-        except (ssl.SSLError, OSError) as error:
-            raise CallerError(
-                f"{option}certificate {certificate} must hold a certificate and its key: {error}"
-            ) from None
-    return context
+    return client_context(authority, certificate, labels=("--ca", "--certificate"))
 
 
 def wrap_in_tls(connected: socket.socket, host: str, address: str) -> socket.socket:
@@ -93,3 +77,13 @@ def wrap_in_tls(connected: socket.socket, host: str, address: str) -> socket.soc
         if fault:
             raise CallerError(f"{address}: {fault}") from None
         raise Unavailable(f"{address} did not complete the TLS handshake: {error}") from None
+
+
+def raise_if_alert(error: Exception | None, address: str) -> None:
+    """Raise `CallerError` if `error` is a TLS alert."""
+    if tls_context() is None:
+        return
+    from quorate.client.connections.tls import alert_fault  # noqa: PLC0415 - see above
+
+    if fault := alert_fault(error):
+        raise CallerError(f"{address}: {fault}")

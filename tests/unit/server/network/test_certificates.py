@@ -16,7 +16,7 @@ from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, StartupError
 from quorate.base.tasks import Tasks
-from quorate.cli.connections.tls import client_context
+from quorate.client.connections.tls import client_context
 from quorate.client.options import connection_options
 from quorate.server.configuration import (
     NodeConfiguration,

@@ -22,7 +22,6 @@ from quorate.base.errors import CallerError, Forbidden, PeerError, Unavailable
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import KIB, MIB
 from quorate.cli.connections.cluster_link import sleep_poll_interval
-from quorate.cli.connections.tls import client_context
 from quorate.cli.import_export.journal import RedisTls
 from quorate.cli.import_export.redis.servers import (
     PAGE_BYTES,
@@ -34,6 +33,7 @@ from quorate.cli.import_export.redis.servers import (
     Server,
 )
 from quorate.cli.output.tables import show_message
+from quorate.client.connections.tls import client_context
 
 PORT_DEFAULT = 6379
 CONNECT_TIMEOUT_S = 5.0
@@ -81,7 +81,7 @@ class Source:
         is_encrypted = parts.scheme in ("rediss", "valkeys")
         if any(tls) and not is_encrypted:
             raise CallerError("--redis-ca and --redis-certificate need a URL that begins with rediss://")
-        self._tls_context = client_context(*tls, option="--redis-") if is_encrypted else None
+        self._tls_context = client_context(*tls, labels=("--redis-ca", "--redis-certificate")) if is_encrypted else None
         password = unquote_to_bytes(parts.password or "") or os.fsencode(os.environ.get("REDISCLI_AUTH", ""))
         user = [unquote_to_bytes(parts.username)] if parts.username else []
         self._login_commands: list[Command] = [(b"AUTH", *user, password)] if password else []
