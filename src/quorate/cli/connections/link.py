@@ -38,7 +38,7 @@ from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import json_option, stack_decorators
-from quorate.cli.connections.tls import tls_options, wrap_in_tls
+from quorate.cli.connections.tls import raise_if_alert, tls_context, tls_options, wrap_in_tls
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
@@ -145,6 +145,7 @@ class Link:
             lost = f"{self._address} did not answer: {reply.message}"
             if write:
                 raise OutcomeUnknown(f"{lost}; the command may have taken effect. Check before you repeat it")
+            raise_if_alert(connection.error, self._address)
             raise Unavailable(f"{lost}; the node has stopped, or this is not its client port")
         if isinstance(reply, Exception):
             raise reply_error(str(reply))
@@ -175,7 +176,8 @@ class Link:
             CONNECT_TIMEOUT_S if self._retry_window_ms is None else min(CONNECT_TIMEOUT_S, self._retry_window_ms / 1000)
         )
         try:
-            connection = _open_past_crowd(address, min(timeout_s, self._reply_timeout_s)) or _open(address, timeout_s)
+            answering = _open_past_crowd(address, min(timeout_s, self._reply_timeout_s))
+            connection = answering or _open(address, timeout_s)
         except OSError as error:
             from quorate.cli.connections.missing_node import explain_missing_node  # noqa: PLC0415 - needed only on failure
 
@@ -184,6 +186,10 @@ class Link:
         self._connection = connection
         if self._password:
             self._ask(connection, ("AUTH", *login_arguments(self._password)))
+        elif answering is None and tls_context() is not None:
+            # Only a reply shows that the node has accepted the client's certificate. A write must not be the first
+            # command, or a refusal that gets lost would leave its outcome unknown.
+            self._ask(connection, ("PING",))
         if len(self._addresses) > 1:
             # Check that the server is a Quorate node, and has room for this connection.
             self._ask(connection, ("KV.CLUSTER",))

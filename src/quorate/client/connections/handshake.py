@@ -21,12 +21,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+import hiredis
 import msgspec
 
 from quorate.client.connections.dns import not_connected
 from quorate.client.wire.commands import cluster_command, ping_command, read_command
 from quorate.client.wire.credentials import login_arguments
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of, failure_of_error
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # `ssl` is slow to import, and few programs need it.
@@ -90,10 +91,22 @@ class Handshake(msgspec.Struct, frozen=True):
             from quorate.client.connections.tls import handshake_fault  # noqa: PLC0415 - see above
 
             if fault := handshake_fault(error):
-                return (
-                    AttemptFailure(FailureKind.REFUSED, fault) if self.cluster_id is None else _not_sent_failure(fault)
-                )
+                return self._tls_failure(fault)
         return not_connected(error)
+
+    def refusal(self, error: Exception | None) -> AttemptFailure | None:
+        """Return the failure for the `error` that has ended a connection during these commands, if it is the node's
+        refusal: a TLS alert, or an error reply that was sent before any command."""
+        if isinstance(error, hiredis.ReplyError):
+            return self._classify_refusal(failure_of_error(str(error)))
+        if self.tls is None:
+            return None
+        from quorate.client.connections.tls import alert_fault  # noqa: PLC0415 - see above
+
+        return self._tls_failure(fault) if (fault := alert_fault(error)) else None
+
+    def _tls_failure(self, fault: str) -> AttemptFailure:
+        return AttemptFailure(FailureKind.REFUSED, fault) if self.cluster_id is None else _not_sent_failure(fault)
 
     def _classify_refusal(self, failure: AttemptFailure) -> AttemptFailure:
         if failure.kind is FailureKind.DENIED:

@@ -45,9 +45,9 @@ async def open_connection(
                 reply = await connection.send(ping_command().head, timeout_ms, began_ms)
                 node.record_distance(now_ms() - began_ms, not node.connections)
                 if (objection := handshake.check_ping_reply(reply)) is not None:
-                    return objection
+                    return handshake.refusal(connection.error) or objection
             if (objection := await _run_handshake(connection, handshake, timeout_ms, way_ms)) is not None:
-                return objection
+                return handshake.refusal(connection.error) or objection
             if connection not in traffic.connections:
                 return AttemptFailure(
                     FailureKind.NOT_SENT, "the node closed the connection immediately after it opened"

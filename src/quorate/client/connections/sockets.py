@@ -94,6 +94,8 @@ class Connection:
         """False while replies to a batch are outstanding, and after a batch has failed."""
         self.reply_bytes = 0
         """How much has arrived of the latest reply."""
+        self.error: Exception | None = None
+        """The error that has ended an exchange."""
         self._failure: AttemptFailure | None = None
         self._reader = hiredis.Reader()
         self._is_readable = _readiness_check(connected)
@@ -128,6 +130,7 @@ class Connection:
             if self._reader.has_data():
                 raise hiredis.ProtocolError("the node sent unexpected data after its reply")
         except _CONNECTION_ERRORS as error:
+            self.error = error.with_traceback(None)  # Its frames would refer to this connection, and keep it alive.
             replies.append(_failure_of(error, timeout_ms))
         return replies
 
@@ -354,7 +357,7 @@ class SocketNode(Node):
             raise
         if objection is not None:
             self._close_socket(connected)
-            return objection
+            return handshake.refusal(connection.error) or objection
         self.measured = True
         return connection
 

@@ -344,6 +344,8 @@ class Connection:
         """True while the socket's send buffer is full, and after the connection has closed."""
         self.ending = False
         """True if the connection takes no new requests, and will close after its last pending reply."""
+        self.error: Exception | None = None
+        """The error that has closed the connection, or the reply with which the node has refused it."""
         self._traffic = traffic
         self._loop = traffic.loop
         self._unsent_payloads: list[bytes] = []
@@ -449,6 +451,8 @@ class Connection:
                 if self._partial_reply_bytes > REPLY_BYTES_MAX:
                     self.abort(FailureKind.MALFORMED, f"the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
         except (hiredis.ProtocolError, MemoryError, IndexError) as error:
+            if isinstance(error, IndexError) and isinstance(reply, hiredis.ReplyError):
+                self.error = reply
             self._count_answered(answered)
             self.abort(FailureKind.MALFORMED, describe_invalid_reply(error))
         except BaseException:
@@ -503,6 +507,7 @@ class Connection:
         self._traffic.admit()
 
     def connection_lost(self, exception: Exception | None) -> None:
+        self.error = self.error or exception
         self._fail_pending(FailureKind.LOST, f"the connection was lost ({exception or 'closed by the node'})")
 
     def end(self) -> None:
