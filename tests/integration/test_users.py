@@ -97,7 +97,9 @@ def test_a_password_changes_without_a_failed_request(guarded: Cluster) -> None:
     for load in before:
         load.wait_for(50)
         load.stop()
-    user_command(guarded, "password", "shop", "--drop-old")
+    refused = guarded.cli("user", "password", "shop", "--drop-old", *OPERATOR_OPTIONS)
+    assert refused.returncode != 0 and b"127.0.0.1:" in refused.stderr, "the stopped clients are still connected"
+    user_command(guarded, "password", "shop", "--drop-old", "--force")
     for load in after:
         load.wait_for(200)
         load.stop()

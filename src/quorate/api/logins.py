@@ -25,6 +25,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.api.audit import ACCEPTED, ACCEPTED_OLD_PASSWORD, Audit, host_of
+from quorate.api.password_uses import PasswordUses
 from quorate.base.ports import Clock, Scheduler
 from quorate.metadata.secrets import ClusterSecret
 from quorate.metadata.users import (
@@ -108,6 +109,7 @@ class Logins:
         """The secrets from which DynamoDB access keys are derived, the newest last."""
         self.on_change: list[Callable[[], None]] = []
         """Called when the users change, so that servers can recheck the rights of their open connections."""
+        self.uses = PasswordUses(clock)
         self.initial = DEFAULT_LOGIN if password is None else None
         """The login of a client that has not authenticated. None if a password is required."""
         self._password = None if password is None else password.encode()
@@ -136,6 +138,7 @@ class Logins:
             return
         before, self.users = self.users, users
         self.audit.users = users
+        self.uses.set_valid_salts(password.salt for user in users.values() for password in user.passwords)
         accounts = {name: Account(name, user) for name, user in users.items() if user != before.get(name)}
         self._accounts = {name: accounts.get(name) or self._accounts[name] for name in users}
         for changed in self.on_change:
@@ -156,9 +159,12 @@ class Logins:
 
     def log_login(self, login: Login, address: str) -> None:
         """Write a successful login to the audit log."""
+        self.audit.login(login.account.name, address, ACCEPTED_OLD_PASSWORD if self.is_old(login) else ACCEPTED)
+
+    def is_old(self, login: Login) -> bool:
+        """True if the user has got a newer password than that of `login`."""
         user = self.users.get(login.account.name)
-        old = user is not None and user.passwords[-1].salt != login.salt
-        self.audit.login(login.account.name, address, ACCEPTED_OLD_PASSWORD if old else ACCEPTED)
+        return user is not None and user.passwords[-1].salt != login.salt
 
     def check(self, user: bytes, password: bytes, address: str, reply: Callable[[Outcome], None]) -> None:
         """Check credentials from `address` (host:port). `reply` is called once, possibly before this returns."""

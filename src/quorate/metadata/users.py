@@ -94,6 +94,8 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     """True to invalidate all passwords but the newest."""
     flush: bool | None = None
     monitor: bool | None = None
+    force: bool = False
+    """True to drop the old password even if clients may still use it. Quorate 0.17 refuses this field."""
 
 
 Users = Mapping[str, User]

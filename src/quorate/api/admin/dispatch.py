@@ -5,9 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final, cast
 
-from quorate.api.admin import buckets as _buckets  # noqa: F401 - these three fill `HANDLERS`
+from quorate.api.admin import buckets as _buckets  # noqa: F401 - these four fill `HANDLERS`
 from quorate.api.admin import reports as _reports  # noqa: F401
 from quorate.api.admin import restores as _restores  # noqa: F401
+from quorate.api.admin import users as _users  # noqa: F401
 from quorate.api.admin.caller import HANDLERS, Caller
 from quorate.base.failure import Failure
 from quorate.base.steps import Wait

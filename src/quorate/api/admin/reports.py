@@ -1,11 +1,10 @@
-"""Handlers that report on the cluster, its tables and its users."""
+"""Handlers that report on the cluster and its tables."""
 
 from __future__ import annotations
 
 from functools import partial
 
 from quorate.api.admin.caller import Caller, serves
-from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.steps import Wait
 from quorate.data.failures import NOT_SERVING
@@ -13,7 +12,6 @@ from quorate.data.fan_out import for_each
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.table import ENCRYPTION_SETTING
 from quorate.dynamo.ring.transition import read_ring
-from quorate.interface.calls.access import ListUsers, ShowAccessKey, UserKey, UserRights, describe_users
 from quorate.interface.calls.reports import (
     EchoedOptions,
     ListEchoedOptions,
@@ -31,7 +29,6 @@ from quorate.interface.reports.documents import (
     hints_document,
     tasks_document,
 )
-from quorate.metadata.access_keys import access_key
 
 
 @serves(ShowHints)
@@ -64,19 +61,3 @@ async def _list_echoed_options(call: ListEchoedOptions, caller: Caller) -> Echoe
     return EchoedOptions(
         TablesByOption(encrypted, [table.name for table in live if table.echoes_recovery(has_history)])
     )
-
-
-@serves(ListUsers)
-async def _list_users(call: ListUsers, caller: Caller) -> dict[str, UserRights]:
-    return describe_users(caller.logins.users)
-
-
-@serves(ShowAccessKey)
-async def _show_access_key(call: ShowAccessKey, caller: Caller) -> UserKey:
-    user = caller.logins.users.get(call.name)
-    if user is None or not user.passwords or not caller.logins.cluster_secrets:
-        raise CallerError(
-            f"'{call.name}' has no access key. Only users that were added with `quorate user set` have one"
-        )
-    key = access_key(user.passwords[-1], caller.logins.cluster_secrets[-1])
-    return UserKey(call.name, key.id, key.secret)

@@ -38,6 +38,7 @@ from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
 from quorate.api.http.turn import Turn
 from quorate.api.logins import Login, Logins
+from quorate.api.password_uses import Use
 from quorate.api.resp.server import RespServer
 from quorate.api.sockets import (
     SocketlessTransport,
@@ -396,6 +397,12 @@ class HttpConnection(web.RequestHandler):
             return now_ms - self._head_since_ms > timeouts.request_ms
         return now_ms - self._received_ms > timeouts.idle_ms
 
+    def end_password_use(self) -> None:
+        """Remember the password of the requests so far, because the client may send it again on a new connection."""
+        if self.login is not None and self.login.salt:
+            used_ms = self._received_ms if self.between_requests() else self._server.now_ms
+            self._server.logins.uses.note_ended(Use(self.login.salt, "http", self.address), used_ms)
+
     def give_way(self) -> None:
         """Close the connection immediately, because other clients need its memory."""
         self._server.store.count("clients_closed_for_memory")
@@ -470,6 +477,7 @@ class ServerState:
         self.clock = clock
         self.lag = LoopLag(clock, scheduler, store.pressure.has_just_stalled)
         self.logins = logins or Logins(clock, scheduler, password, Audit(scheduler, store.count))
+        self.logins.uses.open_connections.append(self._list_password_uses)
         self.guard = HostGuard(addresses, names, protected=self.logins.initial is None)
         self.value_bytes_max = value_bytes_max
         self.timeouts = timeouts or Timeouts()
@@ -534,9 +542,13 @@ class ServerState:
         self._on_admin_ports.pop(connection, None)
         if connection in self.clients:
             del self.clients[connection]
+            connection.end_password_use()
             if not self.clients:
                 for listener in self.on_empty:
                     listener()
+
+    def _list_password_uses(self) -> list[Use]:
+        return [Use(one.login.salt, "http", one.address) for one in self.clients if one.login is not None]
 
     def check_certificate(self, connection: HttpConnection) -> None:
         if connection.transport is not None and lacks_certificate(connection.transport):
@@ -548,6 +560,7 @@ class ServerState:
         connection.user_counts = self.command_log.counts_of(login.account.name)
         connection.turn.log_in(login.account.name, connection.address, connection.user_counts)
         if login != connection.login:  # The user or the password has changed.
+            connection.end_password_use()
             connection.login = login
             self.logins.log_login(login, connection.address)
 

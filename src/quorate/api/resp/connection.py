@@ -23,6 +23,7 @@ from typing import Final, cast
 
 from quorate.api.client_presence import SLOW_REPLY_MS, ClientPresence, LoopLag
 from quorate.api.logins import Login
+from quorate.api.password_uses import BRIEF_CONNECTION_MS, Use
 from quorate.api.resp import replies
 from quorate.api.resp.client_state import ClientState
 from quorate.api.resp.command import Command
@@ -138,7 +139,16 @@ class RespConnection(Client):
             pop.hand_over()
         while self.writer.deferred:
             self.writer.deferred.popitem()[1](None)
+        self._note_brief_login()
         self.server.limit.forget(self)
+
+    def _note_brief_login(self) -> None:
+        """Remember a client that may connect anew for each request, with an old password."""
+        login, logins = self.state.login, self.server.logins
+        if login is not None and logins.is_old(login) and self.number in self.server.connections:
+            now_ms = self.server.clock.monotonic_ms()
+            if now_ms - self.flow.connected_ms < BRIEF_CONNECTION_MS:
+                logins.uses.note_ended(Use(login.salt, "redis", self.state.address), now_ms)
 
     def data_received(self, data: bytes) -> None:
         pipeline = self.pipeline

@@ -21,7 +21,7 @@ from quorate.cli.common.options import LocalPath, stack_decorators
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document, show_message
 from quorate.client.private_files import refuse_public_secret
-from quorate.interface.calls.access import DeleteUser, ListUsers, SetUser, ShowAccessKey, UserRights
+from quorate.interface.calls.access import DeleteUser, ListUsers, OldPasswordUse, SetUser, ShowAccessKey, UserRights
 from quorate.metadata.users import SALT_BYTES, UserChange, check_password, hash_generated_password, hash_with_scrypt
 from quorate.server.directory.json_files import reason
 
@@ -49,7 +49,7 @@ def user_command() -> None:
 @user_command.command("list", epilog="\b\nExample:\n  quorate user list --json")
 @node_options
 def list_command(cluster: Cluster, as_json: bool) -> None:
-    """List users and their rights."""
+    """List users, their rights, and the clients that still use an old password."""
     show_document(cluster.call(ListUsers()), as_json, _print_users)
 
 
@@ -125,11 +125,13 @@ def set_command(
 )
 @click.argument("name")
 @click.option("--drop-old", is_flag=True, help="Make only the newest password valid.")
+@click.option("--force", is_flag=True, help="With --drop-old, cut off the clients that may still use the old password.")
 @new_password_options
 @node_options
 def password_command(
     name: str,
     drop_old: bool,
+    force: bool,
     password_file: Path | None,
     ask: bool,
     cluster: Cluster,
@@ -138,17 +140,20 @@ def password_command(
     """Change the password of the user NAME, in two steps.
 
     The first step adds a new password, and the old one stays valid. Once all clients use the new one, --drop-old ends
-    the old one, and closes connections that still use it.
+    the old one. It refuses, and names the clients, while any has an open connection with the old password or has sent
+    it in the last five minutes, or while a node does not report its clients.
     """
+    if force and not drop_old:
+        raise click.UsageError("--force needs --drop-old")
     with cluster.link() as link:
         if drop_old:
-            link.call(SetUser(name, UserChange(drop_old=True)))
+            _drop_old_password(link, name, force)
             return
         if name not in link.call(ListUsers()):
             raise CallerError(f"there is no user '{name}'. `quorate user list` lists the users")
         _set_password(link, name, UserChange(), _read_new_password(name, password_file, ask), as_json)
     show_message(
-        "The old password stays valid. When all clients use the new one, run "
+        "The old password stays valid. When `quorate user list` shows that no client uses it, run "
         f"`quorate user password {name} --drop-old`.",
         err=True,
     )
@@ -174,6 +179,19 @@ def access_key_command(name: str, cluster: Cluster, as_json: bool) -> None:
 def delete_command(name: str, cluster: Cluster, as_json: bool) -> None:
     """Delete the user NAME, and close its connections."""
     cluster.call(DeleteUser(name))
+
+
+def _drop_old_password(link: Link, name: str, force: bool) -> None:
+    user = link.call(ListUsers()).get(name)
+    use = None if user is None else user.old_password
+    if user is not None and user.passwords > 1 and use is None and not force:
+        raise CallerError(
+            f"the old password of '{name}' stays valid, because this node's version cannot tell which clients still "
+            "use it. Finish the upgrade, or add --force to cut them off"
+        )
+    link.call(SetUser(name, UserChange(drop_old=True, force=force and use is not None)))
+    for line in use.describe() if force and use is not None else ():
+        show_message(f"cut off: {line}", err=True)
 
 
 def _parse_bucket_option(given: tuple[str, ...]) -> list[str] | None:
@@ -229,5 +247,16 @@ def _print_users(document: dict[str, UserRights]) -> None:
             rights.append("monitor")
         if not user.flush:
             rights.append("no flushes")
-        changing = "  (an old password is still valid)" if user.passwords > 1 else ""
+        changing = f"  (an old password is still valid: {_summarise(user.old_password)})" if user.passwords > 1 else ""
         click.echo(printable(f"{name}  {', '.join(rights) or 'no rights'}{changing}"))
+        for line in () if user.old_password is None else user.old_password.describe():
+            click.echo(printable(f"  {line}"))
+
+
+def _summarise(use: OldPasswordUse | None) -> str:
+    if use is not None and use.connections:
+        count = f"{'at least ' if use.unknown_nodes else ''}{use.connections}"
+        return f"{count} connection uses it" if use.connections == 1 else f"{count} connections use it"
+    if use is not None and use.clients:
+        return "it was used recently"
+    return "its use is unknown" if use is None or use.unknown_nodes else "unused"

@@ -6,7 +6,7 @@ the cluster.
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -18,6 +18,12 @@ from quorate.interface.reports.reply import Admin
 from quorate.metadata.users import PasswordHash, UserChange, Users
 
 CHANGE_BYTES_MAX: Final = 16 * 1024
+RECENT_USE_MS: Final = 300_000
+"""How long a client without an open connection counts as a user of its password."""
+_DESCRIBED_CLIENTS_MAX: Final = 20
+
+ClientProtocol = Literal["redis", "http"]
+"""DynamoDB's API counts as HTTP."""
 
 
 def _parse_password_hash(word: bytes) -> PasswordHash:
@@ -34,6 +40,53 @@ _CHANGE = json_of(UserChange, 'the user\'s description, such as {"write": ["cart
 _PASSWORD = Argument(_parse_password_hash, lambda one: to_word(f"{one.kind}:{one.salt.hex()}:{one.digest.hex()}"))
 
 
+class PasswordClient(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The connections from one host to one node that use a password."""
+
+    host: str
+    protocol: ClientProtocol
+    node: str = ""
+    connections: int = 0
+    """The number of open connections."""
+    addresses: list[str] = []
+    """The addresses of the first few of them."""
+    closed_connections: int = 0
+    """The number of recent connections, if none is open."""
+    idle_s: int = 0
+    """The time since the last request on those."""
+
+    def describe(self) -> str:
+        protocol = "Redis" if self.protocol == "redis" else "HTTP"
+        if not self.connections:
+            return f"{self.host} at {self.node}, last {protocol} request {self.idle_s} s ago"
+        plural = "s" * (self.connections > 1)
+        addresses = ", ".join(self.addresses + ["…"] * (self.connections > len(self.addresses)))
+        return f"{self.host} at {self.node}, {self.connections} open {protocol} connection{plural} ({addresses})"
+
+
+class OldPasswordUse(msgspec.Struct, frozen=True):
+    """The clients that still use a user's old password. The connection that asks does not count."""
+
+    connections: int
+    """The number of open connections."""
+    clients: list[PasswordClient]
+    unknown_nodes: list[str]
+    """The members that did not report their clients."""
+
+    @property
+    def is_possible(self) -> bool:
+        """True unless every member has reported that no client uses the password."""
+        return bool(self.clients or self.unknown_nodes)
+
+    def describe(self) -> list[str]:
+        lines = [client.describe() for client in self.clients[:_DESCRIBED_CLIENTS_MAX]]
+        if len(self.clients) > len(lines):
+            lines.append(f"{len(self.clients) - len(lines)} more, which `quorate user list --json` shows")
+        if self.unknown_nodes:
+            lines.append(f"unknown clients at {', '.join(self.unknown_nodes)} (unreachable, or not upgraded yet)")
+        return lines
+
+
 class UserRights(Admin, frozen=True, omit_defaults=True):
     """A user's rights, and the number of valid passwords."""
 
@@ -43,6 +96,8 @@ class UserRights(Admin, frozen=True, omit_defaults=True):
     passwords: int
     flush: bool = True
     monitor: bool = False
+    old_password: OldPasswordUse | None = None
+    """Set in a list of users, if the user has an old password. Quorate 0.17 never sets it."""
 
 
 def describe_users(users: Users) -> dict[str, UserRights]:
@@ -55,14 +110,17 @@ def describe_users(users: Users) -> dict[str, UserRights]:
 
 
 class ListUsers(AdminCall[dict[str, UserRights]]):
-    """List the users and their rights."""
+    """List the users, their rights, and the clients that use an old password."""
 
     syntax = "KV.USERS"
     need = Need.ADMIN
 
 
 class SetUser(AdminCall[dict[str, UserRights]]):
-    """Add a user, or change a user's rights. A password becomes valid beside the existing ones."""
+    """Add a user, or change a user's rights. A password becomes valid beside the existing ones.
+
+    `drop_old` is refused while clients may still use the old password, unless the change has `force`.
+    """
 
     syntax = "KV.USER SET name change [password]"
     name: Text

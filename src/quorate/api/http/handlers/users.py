@@ -8,8 +8,9 @@ from msgspec.structs import asdict
 
 from quorate.api.http.call import Call, json_response
 from quorate.api.http.guard import AUTHENTICATE_HEADERS, LOGGED_OUT
+from quorate.api.http.handlers.admin import make_call
 from quorate.api.http.problems import Problem
-from quorate.interface.calls.access import UserRights, describe_users
+from quorate.interface.calls.access import ListUsers, UserRights
 
 
 class ListedUser(UserRights, frozen=True, kw_only=True):
@@ -33,7 +34,7 @@ class CallerDocument(msgspec.Struct, frozen=True):
 
 
 async def list_users(call: Call) -> web.StreamResponse:
-    users = describe_users(call.server.logins.users)
+    users = await make_call(call, ListUsers())
     return json_response(UsersDocument([ListedUser(**asdict(rights), user=name) for name, rights in users.items()]))
 
 
