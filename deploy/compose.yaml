@@ -4,7 +4,8 @@
 # --peers. Add --workers=auto there. The ports 7400 and 7500 of a container lead to all its workers.
 # The image's health check and the backups use their admin ports, 64400 and 64500, which need not be published.
 #
-# To encrypt the connections of clients, mount a certificate and add --tls-certificate: see docs/operate/tls.md.
+# Clients connect in clear text, with the password, and the ports are published only on 127.0.0.1. Before you open them
+# to other machines, mount a certificate and add --tls-certificate: see docs/operate/tls.md.
 
 name: quorate
 
@@ -20,6 +21,7 @@ x-node: &node
   environment:
     QUORATE_SECRET: ${QUORATE_SECRET:?set it in deploy/.env, see docs/operate/containers.md}
     QUORATE_PASSWORD: ${QUORATE_PASSWORD:?set it in deploy/.env, see docs/operate/containers.md}
+    QUORATE_ALLOW_CLEAR_TEXT: "true"
     # For backups in S3. Those that deploy/.env does not set stay unset.
     AWS_ACCESS_KEY_ID:
     AWS_SECRET_ACCESS_KEY:

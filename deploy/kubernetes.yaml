@@ -124,6 +124,8 @@ spec:
             - "--http-host=quorate.$(NAMESPACE).svc"
             - "--http-host=quorate.$(NAMESPACE).svc.cluster.local"
           env:
+            # Clients connect without TLS. The chart's `tls.secret` turns it on.
+            - {name: QUORATE_ALLOW_CLEAR_TEXT, value: "true"}
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: DOMAIN

@@ -88,7 +88,8 @@ def cluster_of(count: int, network: Namespaces | None) -> Iterator[tuple[Process
         def process(member: Member) -> NodeProcess:
             options = ["--name", member.name, "--data", f"{folder}/{member.name}", "--cluster", str(path), "--attached"]
             launcher = network.launcher(member.number) if network else ()
-            return NodeProcess([*launcher, *QUORATE_COMMAND, "start", *options], Path(folder, f"{member.name}.log"))
+            command = [*launcher, *QUORATE_COMMAND, "start", "--allow-clear-text", *options]
+            return NodeProcess(command, Path(folder, f"{member.name}.log"))
 
         with closing(ProcessCluster(file.ring.members, process)) as nodes:
             nodes.start()

@@ -62,7 +62,7 @@ class Hosts:
             if option == "--join":
                 where += [f"--peer-listen={self.addresses[host]}:{PEER_PORT}"]
                 where += [f"--client-listen={self.addresses[host]}:{CLIENT_PORT}"]
-            start = [*self._net.launcher(host), *QUORATE_COMMAND, "start", *where, option, peers]
+            start = [*self._net.launcher(host), *QUORATE_COMMAND, "start", "--allow-clear-text", *where, option, peers]
             self._processes[host] = NodeProcess(start, self._path / f"{name}.log", wait_s=WAIT_S)
             self._processes[host].start()
 

@@ -40,7 +40,10 @@ storage:
 tls:
   # The Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. With it, clients must use TLS.
   # The certificate must cover *.RELEASE.NAMESPACE.svc, and the names by which clients reach RELEASE-client.
+  # Default: no TLS. Clients need the password, and send it and their data in clear text over the pods' network.
   secret: ""
+  # Without a Secret, the chart refuses the `serviceType` NodePort or LoadBalancer, unless you set this.
+  allowExternalClearText: false
 
 # Users to add after each installation and upgrade. Rights follow this list. The password is read only for a new user,
 # from the key `password` of its Secret. A user that you remove from the list stays until `quorate user delete`.

@@ -96,6 +96,19 @@ def test_the_chart_renders_the_same_manifests_if_values_added_in_newer_charts_ar
     assert render_chart(**dict.fromkeys(newer), extraVolumeMounts=None).objects == render_chart().objects
 
 
+def test_the_chart_allows_clear_text_only_inside_kubernetes_unless_asked() -> None:
+    def is_clear(**values: Any) -> bool:
+        node = render_chart(**values).node(0)
+        assert "clear" not in node.settings + " ".join(node.arguments), "a pod of the last release would refuse that"
+        return "QUORATE_ALLOW_CLEAR_TEXT" in node.environment
+
+    assert is_clear()
+    assert not is_clear(serviceType="LoadBalancer", tls={"secret": "tls"})
+    assert is_clear(serviceType="LoadBalancer", tls={"allowExternalClearText": True})
+    for kind in ("NodePort", "LoadBalancer"):
+        assert "tls.secret" in run_helm("template", "quorate", serviceType=kind).stderr
+
+
 def test_the_as_redis_chart_value_sets_the_command_line_flag() -> None:
     assert ["--as-redis" in run_helm("template", "quorate", asRedis=on).stdout for on in (True, False)] == [True, False]
 

@@ -107,9 +107,12 @@ def commands_on_page(page: str) -> list[str]:
     return re.findall(r"^quorate \w.*$", (OPERATE_DOCS / page).read_text(encoding="utf-8"), re.MULTILINE)
 
 
-def test_the_manuals_commands_start_a_cluster_add_a_host_and_replace_a_disk(hosts: Hosts) -> None:
+def test_the_manuals_commands_start_a_cluster_add_a_host_and_replace_a_disk(hosts: Hosts, monkeypatch) -> None:
     start, status = commands_on_page("hosts.md")[:2]
     join, accept = commands_on_page("scale.md")[:2]
+    assert b"without TLS" in hosts.attempt(1, start).stderr
+    (variable,) = re.findall(r"^export (QUORATE_ALLOW\w+)=(\w+)$", (OPERATE_DOCS / "hosts.md").read_text(), re.M)
+    monkeypatch.setitem(ENVIRONMENT, *variable)
     for node in [hosts.start(host, start) for host in (1, 2, 3)]:
         node.wait_for("ready")
     eventually("all are up", lambda: hosts.states() == dict.fromkeys(["h1", "h2", "h3"], "up"))

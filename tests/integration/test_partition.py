@@ -140,7 +140,7 @@ def split(sides: tuple[Side, Side], tmp_path_factory: pytest.TempPathFactory) ->
     write_cluster_file(plan.cluster_path, founding)
 
     def run_in_namespace(member: Member, command: list[str]) -> list[str]:
-        return ["ip", "netns", "exec", left.name if member.number <= 2 else right.name, *command]
+        return ["ip", "netns", "exec", left.name if member.number <= 2 else right.name, *command, "--allow-clear-text"]
 
     cluster = Cluster(plan, patient=True, adapt_command=run_in_namespace)
     try:

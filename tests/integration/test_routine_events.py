@@ -64,7 +64,7 @@ class RoutineEventsCluster:
         self.processes = {}
         for number, member in self.members.items():
             flags = ["--name", member.name, "--data", str(folder / member.name), "--cluster", str(file), "--attached"]
-            command = [*network.launcher(number), *QUORATE, "start", *flags]
+            command = [*network.launcher(number), *QUORATE, "start", "--allow-clear-text", *flags]
             self.processes[number] = NodeProcess(command, folder / f"{member.name}.log")
         self.client_by_node: dict[int, Redis] = {}
         self.is_running = True

@@ -57,7 +57,7 @@ class Nodes:
             if member.number == 4:
                 flags += ["--join", self.members[0].peer_address, "--peer-listen", member.peer_address]
                 flags += ["--client-listen", member.client_address, "--http-listen", member.http_address]
-            command = [*network.launcher(member.number), *QUORATE, "start", *flags]
+            command = [*network.launcher(member.number), *QUORATE, "start", "--allow-clear-text", *flags]
             self.processes.append(NodeProcess(command, folder / f"{member.name}.log"))
 
     def _member(self, number: int) -> Member:

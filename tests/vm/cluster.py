@@ -67,6 +67,7 @@ class Cluster:
         """Start the cluster. All hosts share this machine's cores, so `workers` replaces the manual's "auto"."""
         self.on_each(block("hosts", "useradd"))
         self.desk.run(block("hosts", "umask 077"))
+        self.desk.run(block("hosts", "echo QUORATE_ALLOW_CLEAR_TEXT"))
         self.desk.run("for host in h1 h3; do scp -p /etc/quorate/secrets $host:/etc/quorate/; done")
         self._password = self.desk.attempt(". /etc/quorate/secrets; printf $QUORATE_PASSWORD").stdout
         self._configure(block("hosts", "peers = ").replace('"auto"', str(workers)))

@@ -14,10 +14,10 @@ from quorate.server import configuration
 Schema = dict[str, Any]
 SET_BY_CHART: Final = frozenset(
     {"name", "host", "data", "cluster", "join", "peers", "secret", "password", "tls_certificate", "tls_key"}
-    | {"shared_client_listen", "shared_http_listen"}
+    | {"shared_client_listen", "shared_http_listen", "allow_clear_text"}
     | {f"{port}_{kind}" for port in ("client", "http", "peer") for kind in ("listen", "advertise")}
 )
-"""Settings that differ between pods, or come from Secrets."""
+"""Settings that differ between pods, or follow from Secrets."""
 _RANGES: Final = {
     "cache_bytes_max": (configuration.CACHE_BYTES_MIN, None),
     "clock_skew_max_ms": (1, None),
@@ -75,7 +75,7 @@ def text() -> str:
         zones=_FLAG,
         settings=_object(**node_settings),
         storage=_object(size=_QUANTITY, className=_TEXT),
-        tls=_object(secret=_TEXT),
+        tls=_object(secret=_TEXT, allowExternalClearText=_FLAG),
         users=_list(_object("name", "secret", name=_TEXT, secret=_TEXT, read=buckets, write=buckets, admin=_FLAG)),
         backup=_object(
             url=_TEXT,

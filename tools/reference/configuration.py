@@ -25,6 +25,8 @@ A node refuses to start if the file has an unknown setting.
 data = "/var/lib/quorate"
 peers = ["h1:7601", "h2:7601", "h3:7601"]
 http_listen = "0.0.0.0:7501"
+tls_certificate = "/etc/quorate/node.pem"
+tls_key = "/etc/quorate/node.key"
 zone = "a"
 ```
 
@@ -46,6 +48,7 @@ At a host's shared port, it changes them on all workers, until the host restarts
 _SAMPLE_HEAD = """\
 # Every setting of a node. Remove the "#" before those that you change.
 # Each shows its default, unless it is marked as an example. An empty value means the default in the comment.
+# To serve clients on other machines, set either `tls_certificate` or `allow_clear_text`.
 """
 _FIXED_DEFAULTS: Final = {"engine", "partitions", "grace_s", "conflicts"}
 """Settings that are empty by default. Their effective default is the word after "Default:" in the docstring."""

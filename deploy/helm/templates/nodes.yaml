@@ -6,6 +6,9 @@
 {{- if has "--spare" (.Values.extraArgs | default list) }}
 {{- fail "extraArgs cannot have --spare, because every pod is a member. Kubernetes replaces a lost pod" }}
 {{- end }}
+{{- if not (or .Values.tls.secret .Values.tls.allowExternalClearText (eq (.Values.serviceType | default "ClusterIP") "ClusterIP")) }}
+{{- fail "this serviceType would take passwords from outside Kubernetes in clear text. Set tls.secret, or on a network that you trust, tls.allowExternalClearText=true" }}
+{{- end }}
 {{- $settings := .Values.settings | default dict }}
 {{- $requests := ternary (dict "cpu" "100m" "memory" "256Mi") (dict "cpu" "500m" "memory" "1Gi") (not (empty .Values.singleMachine)) }}
 {{- $hosts := $settings.http_hosts | default list }}
@@ -120,6 +123,11 @@ spec:
             - {{ quote . }}
             {{- end }}
           env:
+            {{- if not .Values.tls.secret }}
+            # Clients connect without TLS. The chart's `tls.secret` turns it on.
+            {{- /* Not in quorate.toml: a pod of 0.17 that restarts during the upgrade would refuse the setting. */}}
+            - {name: QUORATE_ALLOW_CLEAR_TEXT, value: "true"}
+            {{- end }}
             {{- include "quorate.clientEnv" . | nindent 12 }}
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

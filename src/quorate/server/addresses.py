@@ -36,14 +36,6 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def is_public(host: str) -> bool:
-    """True if `host` is an IP address that the internet routes. A name is not looked up, and counts as private."""
-    try:
-        return ipaddress.ip_address(host).is_global
-    except ValueError:
-        return False
-
-
 def is_wildcard(host: str) -> bool:
     """True if `host` means all interfaces (0.0.0.0 or ::). A node can listen there, but cannot advertise it."""
     try:

@@ -2,9 +2,7 @@
 
 Every field has the same name in the file and, with dashes, on the command line. An unknown key is an error, because a
 misspelled one would silently mean the default. The node's identity is in its data directory instead.
-
-A port that other machines can reach needs authentication: a password for clients, and a secret between nodes.
-A public address also needs TLS. `insecure` lifts these rules, and the node then logs a warning at every start.
+`settings/exposure.py` has the rules for ports that other machines can reach.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ from quorate.base.saved_text import decode_saved_text
 from quorate.client.private_files import is_readable_by_all
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.metadata.redis_settings import SENTINEL_NAME
-from quorate.server.addresses import is_loopback, is_public, is_wildcard, parse_address
+from quorate.server.addresses import is_wildcard, parse_address
 from quorate.server.directory.json_files import reason
 
 EngineName = Literal["rocksdb", "memory"]
@@ -150,6 +148,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     over HTTP do not."""
     tls_optional: bool = False
     """Accept clients without TLS as well, while you switch them over."""
+    allow_clear_text: bool = False
+    """Without `tls_certificate`, serve clients on other machines anyway, on a network that you trust. They still need
+    the password. `QUORATE_ALLOW_CLEAR_TEXT=true` in the environment does the same."""
     engine: EngineName | Literal[""] = ""
     """`rocksdb` or `memory`, the same on all nodes. `memory` keeps nothing over a restart. Default: `rocksdb`."""
     partitions: int = 0
@@ -188,7 +189,7 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Least severe log lines to write: `debug`, `info`, `warning` or `error`."""
     insecure: bool = False
-    """Allow other machines to connect although there is no password, no secret, or no TLS at a public address."""
+    """Allow other machines to connect although there is no password, no secret or no TLS."""
 
 
 def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfiguration:
@@ -222,47 +223,6 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
         raise StartupError(f"invalid configuration{(f' in {path}' if path else '')}: {error}") from None
     check_configuration(configuration)
     return configuration
-
-
-def check_exposure(listen: Mapping[str, str], password: str, secret: bytes, insecure: bool) -> str | None:
-    """Raise `StartupError` if other machines could reach a port in `listen` without authentication.
-
-    With `insecure`, return a warning to log instead. Return None if all ports are protected.
-    """
-    exposed = [f"{what} {text}" for what, text in listen.items() if not is_loopback(parse_address(text, what)[0])]
-    if not exposed or (password and secret):
-        return None
-    lacking = " and ".join(
-        word for word, there in (("a password", password), ("a cluster secret", secret)) if not there
-    )
-    if insecure:
-        return f"INSECURE: {', '.join(exposed)} can be reached by other machines without {lacking}"
-    raise StartupError(
-        f"refusing to listen on {', '.join(exposed)} without {lacking}: anyone who reaches it could read and change "
-        f"all data. Configure {lacking}, listen on 127.0.0.1, or add --insecure"
-    )
-
-
-def refuse_public_clear_text(listen: Mapping[str, str], configuration: NodeConfiguration) -> None:
-    """Raise `StartupError` if clients would send passwords to a public address without TLS."""
-    addresses = [address for what, address in listen.items() if what != "peer"]
-    addresses += filter(None, (configuration.client_advertise, configuration.http_advertise))
-    public = [address for address in addresses if is_public(parse_address(address)[0])]
-    if public and not (configuration.tls_certificate or configuration.insecure):
-        raise StartupError(
-            f"refusing to serve clients at the public address {public[0]} without TLS: their passwords and data could "
-            "be read on the way. Set tls_certificate and tls_key, use a private address, or add --insecure"
-        )
-
-
-def clear_text_warning(listen: Mapping[str, str], tls: bool, optional: bool) -> str | None:
-    """Return a warning if clients on other machines can reach a port in `listen` without TLS, or else None."""
-    addresses = [address for what, address in listen.items() if what != "peer"]
-    exposed = [address for address in addresses if not is_loopback(parse_address(address)[0])]
-    if not exposed or (tls and not optional):
-        return None
-    step = "Remove tls_optional once all clients use TLS" if tls else "Set tls_certificate and tls_key"
-    return f"clients of {' and '.join(exposed)} may send passwords and data unencrypted. {step}"
 
 
 def check_advertised(listen: str, advertise: str, what: str) -> str:

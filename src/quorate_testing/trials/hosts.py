@@ -160,5 +160,5 @@ def new_hosts(
 
 def _start_command(network: Namespaces, number: int, workers: int, program: Sequence[str] = _QUORATE) -> list[str]:
     name = f"h{number}"
-    command = [*network.launcher(number), *program, "start", "--name", name, "--host", name]
+    command = [*network.launcher(number), *program, "start", "--name", name, "--host", name, "--allow-clear-text"]
     return [*command, "--workers", str(workers), "--http-listen", f"{network.address(number)[0]}:7501"]

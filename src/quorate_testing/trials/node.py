@@ -39,7 +39,7 @@ def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine)
     clock = OffsetClock(Path(options.clock))
     clock.listen()
     settings = {name: getattr(options, name) for name in ("name", "data", "cluster", *JOIN_SETTINGS)}
-    configuration = load_configuration(None, {**settings, "insecure": False})
+    configuration = load_configuration(None, {**settings, "allow_clear_text": True})
 
     def watch(engine: Engine) -> Engine:
         return RecordingEngine(beneath(engine, options.name), Path(options.record), options.name)

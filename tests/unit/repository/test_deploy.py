@@ -73,6 +73,11 @@ def test_a_node_accepts_the_start_command_of_each_deployment_file(
         assert len(configuration.peers) == 3
 
 
+def test_the_unit_and_its_sample_configuration_allow_no_clear_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert not re.search("^Environment=", SYSTEMD_UNIT_FILE.read_text(), re.MULTILINE)
+    assert not configuration_from_arguments(systemd_start_arguments(), monkeypatch).allow_clear_text
+
+
 def test_service_files_allow_as_many_open_files_as_a_node_needs() -> None:
     limits = [service["ulimits"]["nofile"] for service in yaml.safe_load(COMPOSE_FILE.read_text())["services"].values()]
     assert min(*limits, int(unit_setting("LimitNOFILE"))) >= OPEN_FILES_WANTED

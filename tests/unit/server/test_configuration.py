@@ -14,7 +14,6 @@ from quorate.server.addresses import is_loopback, parse_address
 from quorate.server.configuration import (
     NodeConfiguration,
     check_advertised,
-    check_exposure,
     decode_secret,
     load_configuration,
 )
@@ -120,17 +119,6 @@ def test_listen_addresses_are_parsed_from_the_configuration() -> None:
             parse_address(text)
     assert is_loopback("127.0.0.53") and is_loopback("::1") and is_loopback("localhost")
     assert not is_loopback("0.0.0.0") and not is_loopback("10.0.0.1") and not is_loopback("example.org")
-
-
-def test_a_non_loopback_listener_requires_authentication() -> None:
-    open_listen = {"client": "0.0.0.0:7401", "peer": "127.0.0.1:7601"}
-    with pytest.raises(StartupError, match=r"client 0.0.0.0:7401 without a password and a cluster secret"):
-        check_exposure(open_listen, "", b"", False)
-    with pytest.raises(StartupError, match="without a password: anyone"):
-        check_exposure(open_listen, "", b"s" * 16, False)
-    assert check_exposure(open_listen, "password", b"s" * 16, False) is None
-    assert check_exposure({"client": "127.0.0.1:7401"}, "", b"", False) is None
-    assert "INSECURE" in (check_exposure(open_listen, "", b"s" * 16, True) or "")
 
 
 def test_a_wildcard_address_is_not_advertised() -> None:

@@ -106,6 +106,14 @@ def _parse_workers(text: str) -> int | str:
 @click.option("--tls-key", metavar="FILE", help="Key of the certificate, if it is in another file.")
 @click.option("--tls-client-ca", metavar="FILE", help="Accept clients with a certificate from this CA only.")
 @click.option("--tls-optional", is_flag=True, default=None, help="Accept clients without TLS, too.")
+@click.option(
+    "--allow-clear-text",
+    is_flag=True,
+    default=None,
+    envvar="QUORATE_ALLOW_CLEAR_TEXT",
+    help="Without a certificate, serve clients on other machines anyway. They still need the password."
+    "  [env: QUORATE_ALLOW_CLEAR_TEXT]",
+)
 @new_cluster_options
 @click.option("--grace", "grace_s", type=Duration(), help="Time that a new cluster keeps tombstones.")
 @click.option("--log-format", type=click.Choice(["text", "json"]), help="How log lines are written.  [default: text]")
@@ -114,7 +122,7 @@ def _parse_workers(text: str) -> int | str:
     type=click.Choice(["debug", "info", "warning", "error"]),
     help="Least severe log lines to write.  [default: info]",
 )
-@click.option("--insecure", is_flag=True, default=None, help="Listen for other machines without authentication.")
+@click.option("--insecure", is_flag=True, default=None, help="Listen for other machines without a password or TLS.")
 @click.option(
     "--accept-partial-transactions", is_flag=True, default=None,
     help="After lost disks, or if the node was given up, continue even if transactions could be half-applied.",
@@ -139,7 +147,8 @@ def start_command(
     a new cluster. An empty directory is refused without --new-cluster, because its volume may not be mounted.
 
     To start a cluster on several machines, run the same command on each, with the addresses of all in --peers. Each
-    needs the same QUORATE_SECRET and QUORATE_PASSWORD. The same command resumes a node, and replaces a lost disk.
+    needs the same QUORATE_SECRET and QUORATE_PASSWORD, and either --tls-certificate or --allow-clear-text. The same
+    command resumes a node, and replaces a lost disk.
 
     To add a node to a cluster, use --join, and then run `quorate join NAME`. The new node needs the cluster's secret:
     from --cluster (the cluster.json of any member), `secret` in --config, or QUORATE_SECRET. With --spare, it waits

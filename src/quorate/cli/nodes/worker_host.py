@@ -59,6 +59,7 @@ from quorate.server.directory.data_directory import (
 )
 from quorate.server.network.admin_ports import with_free_admin_ports
 from quorate.server.network.client_ports import bind, free_shared_addresses
+from quorate.server.settings.exposure import ClearTextRefused
 from quorate.server.settings.own_addresses import with_derived_addresses
 from quorate.server.settings.shared_addresses import configured_shared_addresses
 from quorate.server.settings.worker_count import worker_count
@@ -297,6 +298,8 @@ class WorkerHost:
             settings = replace(self.configuration, name="", new_cluster=False, **self._configured_addresses(index))
             try:
                 standing = determine_identity(settings, DataDirectory.open_read_only(self.worker_path(index))[0])
+            except ClearTextRefused:
+                raise  # It applies to all workers, whereas a damaged file stops only one.
             except StartupError as error:
                 errors.append(error)
                 continue
@@ -410,8 +413,8 @@ def _worker_address(address: str, index: int, what: str) -> str:
 def _as_option(name: str, setting: Any) -> list[str]:
     """Convert a setting to options of `quorate start`: `grace_s` with the value 5 becomes --grace 5."""
     option = {"grace_s": "--grace", "http_hosts": "--http-host"}.get(name, "--" + name.replace("_", "-"))
-    if setting is True:
-        return [option]
+    if isinstance(setting, bool):
+        return [option] if setting else []
     if isinstance(setting, list):
         return [text for each in setting for text in (option, str(each))]
     return [option, str(setting)]

@@ -39,17 +39,10 @@ from quorate.server.cluster.cluster_file import (
     write_cluster_file,
 )
 from quorate.server.cluster.returning_host import check_runs_alone
-from quorate.server.configuration import (
-    NodeConfiguration,
-    check_advertised,
-    check_exposure,
-    clear_text_warning,
-    decode_secret,
-    refuse_public_clear_text,
-)
+from quorate.server.configuration import NodeConfiguration, check_advertised, decode_secret
 from quorate.server.directory.data_directory import REUSE_ADVICE, DataDirectory, Identity, new_id, read_retirement
+from quorate.server.settings.exposure import check_exposure
 from quorate.server.settings.own_addresses import client_listen_for
-from quorate.server.settings.shared_addresses import with_shared_addresses
 
 NAME_DEFAULT = "n1"
 HTTP_PORT_OFFSET = 100
@@ -117,11 +110,7 @@ def determine_identity(
     listen = {what: getattr(configuration, f"{what}_listen") or getattr(moved, what) for what in LISTEN_DEFAULT}
     listen["client"] = configuration.client_listen or client_listen_for(moved.client, configuration)
     warnings = _address_warnings(member, own)
-    reachable = with_shared_addresses(configuration, listen)
-    exposed = check_exposure(reachable, cluster.password, decode_secret(cluster.secret), configuration.insecure)
-    refuse_public_clear_text(reachable, configuration)
-    clear_text = clear_text_warning(reachable, bool(configuration.tls_certificate), configuration.tls_optional)
-    warnings += filter(None, (exposed, clear_text))
+    warnings += check_exposure(configuration, listen, bool(cluster.password), bool(decode_secret(cluster.secret)))
     return StartupIdentity(
         identity=identity,
         cluster=msgspec.structs.replace(cluster, addresses=moved if own != member else None),
@@ -285,8 +274,7 @@ def addresses_of_new_node(configuration: NodeConfiguration, password: str) -> tu
     listen = {what: getattr(configuration, f"{what}_listen") or text for what, text in LISTEN_DEFAULT.items()}
     if not configuration.http_listen:
         listen["http"] = http_default(listen["client"])
-    check_exposure(with_shared_addresses(configuration, listen), password, b"there is one", configuration.insecure)
-    refuse_public_clear_text(with_shared_addresses(configuration, listen), configuration)
+    check_exposure(configuration, listen, bool(password), has_secret=True)
     told = {
         what: check_advertised(text, getattr(configuration, f"{what}_advertise"), what) for what, text in listen.items()
     }

@@ -42,6 +42,7 @@ from quorate.server.cluster.identity import determine_identity, given_cluster
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory
 from quorate.server.network.certificates import peer_tls
+from quorate.server.settings.own_addresses import with_derived_addresses
 
 log = logging.getLogger("quorate.server")
 PEERS_ASKED_MAX: Final = 32
@@ -72,7 +73,7 @@ def check_upgrade(
 ) -> format_1.Conversion | None:
     """Raise `StartupError` if the migration is not possible. Writes nothing, and returns the plan for a store of format
     1."""
-    standing = determine_identity(configuration, directory)
+    standing = determine_identity(with_derived_addresses(configuration, is_new=False), directory)
     conversion = format_1.plan(configuration, directory, standing) if format_1.holds_format_1(directory) else None
     cluster = standing.cluster if conversion is None else conversion.cluster
     peers = _peer_names_by_address(cluster, standing.identity.name) if ask_peers else {}

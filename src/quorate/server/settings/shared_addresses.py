@@ -35,9 +35,3 @@ def shared_client_port(configuration: NodeConfiguration) -> int:
     """Return the shared Redis port of a host that has one."""
     address = configuration.shared_client_listen
     return parse_address(address)[1] if address else _STANDARD_PORTS["client"] - 1
-
-
-def with_shared_addresses(configuration: NodeConfiguration, listen: Mapping[str, str]) -> dict[str, str]:
-    """Return `listen` and the configured shared addresses, for checks of who can reach a node."""
-    shared = configured_shared_addresses(configuration)
-    return {**listen, **{f"shared {kind}": address for kind, address in shared.items()}}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from quorate.base.errors import StartupError
 from quorate.base.limits import WORKERS_MAX
 from quorate.cli.nodes.local_cluster import plan_cluster
+from quorate.cli.nodes.start import start_command
 from quorate.cli.nodes.worker_host import WorkerHost
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import determine_identity, write_identity
@@ -278,3 +280,21 @@ def test_invalid_options_are_refused_before_anything_is_created(
     with pytest.raises(StartupError, match=words):
         host_in(tmp_path, made, **{**listen_addresses(), **flags})
     assert {entry.name for entry in tmp_path.iterdir()} <= {"lock"}
+
+
+def test_a_host_refuses_clear_text_at_its_stored_address_before_it_changes_anything(
+    tmp_path: Path, made: list[WorkerHost]
+) -> None:
+    first = NodeConfiguration(new_cluster=True, client_listen="192.0.2.1:7401", password="p", allow_clear_text=True)
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        write_identity(determine_identity(first, directory), directory)
+    before = sorted(tmp_path.iterdir())
+    with pytest.raises(StartupError, match="without TLS"):
+        host_in(tmp_path, made, workers=2)
+    assert sorted(tmp_path.iterdir()) == before
+
+
+@pytest.mark.parametrize("is_allowed", [True, False])
+def test_workers_inherit_whether_clear_text_is_allowed(tmp_path: Path, made: list[WorkerHost], is_allowed) -> None:
+    host = host_in(tmp_path, made, workers=2, new_cluster=True, allow_clear_text=is_allowed, **listen_addresses())
+    assert bool(start_command.make_context("start", host.options(2)).params["allow_clear_text"]) is is_allowed

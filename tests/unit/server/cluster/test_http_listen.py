@@ -18,7 +18,7 @@ SECRET = "a secret of more than sixteen bytes"
 def identity_after_start(path: Path, **flags: Any) -> StartupIdentity:
     """Return the identity of a node that starts with `flags`. The directory belongs to the node afterwards."""
     directory = DataDirectory.open(path)
-    flags = {"data": str(path), "new_cluster": directory.identity() is None, **flags}
+    flags = {"data": str(path), "new_cluster": directory.identity() is None, "allow_clear_text": True, **flags}
     try:
         found = determine_identity(load_configuration(None, flags), directory)
         write_identity(found, directory)

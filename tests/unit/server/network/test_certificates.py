@@ -21,8 +21,6 @@ from quorate.client.options import connection_options
 from quorate.server.configuration import (
     NodeConfiguration,
     check_configuration,
-    clear_text_warning,
-    refuse_public_clear_text,
 )
 from quorate.server.network import certificates
 from quorate.server.network.certificates import ClientTls, PeerCertificate, read_certificate
@@ -138,15 +136,6 @@ def test_tls_settings_without_a_certificate_are_an_error() -> None:
             check_configuration(NodeConfiguration(**settings))
 
 
-def test_passwords_in_clear_text_cause_a_warning() -> None:
-    own = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "10.0.0.1:7601"}
-    assert clear_text_warning(own, False, False) is None
-    exposed = {**own, "client": "10.0.0.1:7401"}
-    assert "clients of 10.0.0.1:7401 may send passwords" in (clear_text_warning(exposed, False, False) or "")
-    assert clear_text_warning(exposed, True, False) is None
-    assert "Remove tls_optional" in (clear_text_warning(exposed, True, True) or "")
-
-
 def test_a_peer_key_that_all_users_can_read_is_refused(configuration: NodeConfiguration, tmp_path: Path) -> None:
     path = configuration.tls_certificate
     Path(path).chmod(0o644)
@@ -207,17 +196,3 @@ def test_a_clients_key_that_all_users_can_read_is_refused(
             load()
         path.chmod(0o640)
         assert load() is not None
-
-
-def test_a_public_address_for_clients_needs_tls() -> None:
-    private = {"client": "10.0.0.1:7401", "http": "[fd00::1]:7501", "shared client": "h1:7400", "peer": "1.2.3.4:7601"}
-    refuse_public_clear_text(private, NodeConfiguration())
-    public = {**private, "http": "1.2.3.4:7501"}
-    for listen, configuration in (
-        (public, NodeConfiguration()),
-        (private, NodeConfiguration(client_advertise="1.2.3.4:1")),
-    ):
-        with pytest.raises(StartupError, match="tls_certificate"):
-            refuse_public_clear_text(listen, configuration)
-        refuse_public_clear_text(listen, replace(configuration, tls_certificate="node.pem"))
-        refuse_public_clear_text(listen, replace(configuration, insecure=True))
