@@ -60,7 +60,6 @@ SET $bucket:$new $value EX 600
 INCR $bucket:counter
 MSET $bucket:a$new $value $bucket:b$new $value
 SET $bucket:$new $value; GETDEL $bucket:$new
-SET $bucket:$new $value; RENAME $bucket:$new $bucket:renamed
 COPY $docs:$key $bucket:$new
 EXPIRE $string 9$serial
 EXPIRE $hash 9$serial
@@ -69,7 +68,6 @@ HINCRBY $hash count 1; HDEL $hash count
 HDEL $hash $member; HSET $hash $member $value
 SREM $set $member; SADD $set $member
 SADD $set $new; SPOP $set
-SMOVE $set $bucket:moved $member; SADD $set $member
 SINTERSTORE $bucket:stored $set $small_set
 ZINCRBY $zset 0.001 $member
 ZADD $zset -1 $new; ZPOPMIN $zset
@@ -145,6 +143,8 @@ MSETNX $bucket:a$new $value $bucket:b$new $value
 MULTI; INCR $bucket:counter; HSET $hash $member $value; EXEC
 HEXPIRE $hash 9$serial FIELDS 1 $member
 HSETNX $hash $new $value
+SET $bucket:$new $value; RENAME $bucket:$new $bucket:renamed
+SMOVE $set $bucket:moved $member; SADD $set $member
 LPUSH $list $new; LPOP $list
 LPUSH $list $new; BLPOP $list 1
 LMOVE $list $list LEFT RIGHT

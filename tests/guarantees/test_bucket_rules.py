@@ -20,11 +20,11 @@ STORING_ROUTES = {
     "pipeline": "GET a:k; SET b:n new; SET b:k new",
     "several keys": "MSET a:k new b:k new",
     "copy": "COPY a:source b:n",
-    "move": "RENAME a:source b:n",
 }
 ELEMENT_ROUTES = {"collection": "SADD b:set z", "counter": "INCR b:n"}
 TRANSACTION_ROUTES = {
     "condition": "SET b:n new NX",
+    "move": "RENAME a:source b:n",
     "multi": "MULTI; SET a:k new; SET b:k new; EXEC",
     "watch": "WATCH a:k; MULTI; SET a:k new; SET b:k new; EXEC",
     "script": f"EVAL {SCRIPT} 2 a:k b:k",

@@ -103,7 +103,7 @@ def test_a_cut_off_node_can_remove_only_the_fields_that_it_holds() -> None:
         "APPEND b:k old",
         "SET b:k old;SET b:k older KEEPTTL",
         "SET b:k old;GETSET b:k older",
-        "SET b:j old;RENAME b:j b:k",
+        "SET b:j old;COPY b:j b:k",
         "INCR b:k",
         "SET b:k 5;INCR b:k",
         "INCR b:k;EXPIRE b:k 600",

@@ -37,16 +37,16 @@ COMMANDS_BY_FAMILY = {
         "GET A, SET A x, APPEND A y, GETSET A z, SETRANGE A 1 q, MGET A B C, GETDEL A, MSET A 1 B 2",
     ),
     "counters": ("INCR A", "INCRBY A 2, GET A, INCRBYFLOAT B 0.5, DECR C, GETSET A 0"),
-    "keys": ("SET A x", "EXISTS A C, EXPIRE A 900, PERSIST A, TYPE A, COPY A C, RENAME A B, DEL B C"),
+    "keys": ("SET A x", "EXISTS A C, EXPIRE A 900, PERSIST A, TYPE A, COPY A C, COPY A B, DEL B C"),
     "hyperloglogs": ("PFADD A " + numbered_members("m#"), "PFADD A x, PFCOUNT A B, PFMERGE C A B"),
     "hashes": (
         "HSET A " + numbered_members("f# #"),
         "HGET A f7, HSET A f1 1 f30 2, HINCRBY A f9 1, HDEL A f20, HMGET A f2 f33, HGETALL A, HLEN A, EXPIRE A 900, "
-        "COPY A C, RENAME A B, SET B x, DEL C",
+        "COPY A C, COPY A B, SET B x, DEL C",
     ),
     "sets": (
         "SADD A " + numbered_members("m#"),
-        "SISMEMBER A m3, SADD A x, SREM A m9, SMOVE A B x, SINTERSTORE C A B, SCARD C",
+        "SISMEMBER A m3, SADD A x, SREM A m9, SADD B x, SINTERSTORE C A B, SCARD C",
     ),
     "sorted sets": (
         "ZADD A " + numbered_members("# m#"),
@@ -71,6 +71,7 @@ WITH_CONSENSUS = {
         "LPUSH A 7, RPOP A, BLPOP A 1, LINDEX A 20, LSET A 11 3, LREM A 1 25, LMOVE A B LEFT RIGHT, LTRIM A 5 30, "
         "LRANGE A 0 -1, SORT B",
     ),
+    "moves": ("SADD A " + numbered_members("m#"), "SMOVE A B m3, RENAME A C, RENAMENX C A"),
     "conditions": ("SET A x", "SETNX A y, SET C y NX, SET B z XX GET, MSETNX A 1 B 2"),
     "streams": (
         "; ".join(f"XADD A {number}-1 f v" for number in range(1, 30)),

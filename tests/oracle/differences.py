@@ -28,6 +28,7 @@ KNOWN_DIFFERENCES = [
         """,
         conditional=True,
     ),
+    Difference("`RENAME`, `SMOVE`", "RENAME key {t}other\nSMOVE key {t}other member", conditional=True),
     Difference("`MULTI`"),
     Difference(
         "`WATCH`, scripts on several keys, lists, streams, blocking commands, changes of bits",

@@ -262,11 +262,11 @@ def test_the_model_counts_a_bucket_ttl_from_the_last_write_unless_the_key_has_it
     assert not is_history_allowed(conflicts, [*persisted, "1 900-901: GET → '100'"], ttl_ms=100)
 
 
-@pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_the_model_requires_an_unanswered_rename_of_conflicts_none_keys_to_be_all_or_nothing(conflicts: str) -> None:
+def test_the_model_requires_an_unanswered_rename_to_be_all_or_nothing() -> None:
     moved = ["1 1-2: SET a → 'OK'", "2 3-4: RENAME twin → ?", "3 5-6: twin GET → 'a'"]
-    assert is_history_allowed(conflicts, [*moved, "3 7-8: GET → None"])
-    assert is_history_allowed(conflicts, [*moved, "3 7-8: GET → 'a'"]) == (conflicts != "none")
+    assert is_history_allowed("none", [*moved, "3 7-8: GET → None"])
+    assert not is_history_allowed("none", [*moved, "3 7-8: GET → 'a'"])
+    assert not is_history_allowed("siblings", [*moved, "3 7-8: GET → None"])
 
 
 def test_the_model_requires_an_increment_of_one_sibling_to_keep_the_other_siblings() -> None:
@@ -279,16 +279,6 @@ def test_the_model_requires_a_getdel_with_a_null_reply_to_remove_nothing() -> No
     before = ["1 1-1: SET a PX 100 → 'OK'", "2 50-51 eu: PERSIST → 1", "2 150-151 us: GETDEL → None"]
     assert is_history_allowed("siblings", [*before, "3 200-201: GET → 'a'"])
     assert not is_history_allowed("siblings", [*before, "3 200-201: GET → None"])
-
-
-def test_the_model_lets_a_rename_restart_only_a_bucket_ttl() -> None:
-    collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
-    renamed = "3 50-50: RENAME twin → 'OK'"
-    counter = "3 60-60: KV.GET → [('5', 'application/json', {})]"
-    assert is_history_allowed("lww", [*collided, renamed, counter.format(150)], ttl_ms=100)
-    own = [*collided, "2 10-10: PEXPIRE 70 → 1", renamed]
-    assert is_history_allowed("lww", [*own, counter.format(80)], ttl_ms=100)
-    assert not is_history_allowed("lww", [*own, counter.format(150)], ttl_ms=100)
 
 
 def test_the_model_requires_a_delete_to_take_effect_even_if_only_fallbacks_acknowledged_it() -> None:
@@ -332,7 +322,7 @@ def test_the_model_forbids_a_value_to_survive_a_write_whose_context_covers_it(
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize("put", ["SET a → 'OK'", "twin COPY key REPLACE → 1", "twin RENAME key → 'OK'"])
+@pytest.mark.parametrize("put", ["SET a → 'OK'", "twin COPY key REPLACE → 1"])
 @pytest.mark.parametrize(
     "write", ["DEL → 1", "PEXPIREAT 1 → 1", "PEXPIRE 900 → 1", "GETEX PX 900 → 'a'", "APPEND b → 2"]
 )
@@ -346,15 +336,14 @@ def test_the_model_lets_only_a_put_in_flight_undo_a_delete_or_ttl_change(conflic
     assert not is_history_allowed("none", undone(put_ended=6))
 
 
-@pytest.mark.parametrize("copy", ["twin COPY key REPLACE → 1", "twin RENAME key → 'OK'"])
-def test_the_model_forbids_a_copied_collection_to_return_after_a_delete(copy: str) -> None:
-    raced = ["1 1-2: twin SADD a → 1", f"2 3-6: {copy}", "2 5-8: DEL → 1"]
+def test_the_model_forbids_a_copied_collection_to_return_after_a_delete() -> None:
+    raced = ["1 1-2: twin SADD a → 1", "2 3-6: twin COPY key REPLACE → 1", "2 5-8: DEL → 1"]
     assert is_history_allowed("siblings", [*raced, "3 20-21: SCARD → 0"])
     assert not is_history_allowed("siblings", [*raced, "3 20-21: SCARD → 1"])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
+@pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'"])
 def test_the_model_forbids_a_racing_put_to_bring_back_a_popped_value(conflicts: str, write: str) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
     assert is_history_allowed(conflicts, raced)

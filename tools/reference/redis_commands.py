@@ -42,7 +42,7 @@ _NOTES: Final = (
     ("`GETSET`, `SET … GET`",
      "Sets the value and returns the old one. In a network partition, both sides can get the same old value, unless "
      "it was incremented: then the command needs a majority of the key's replicas."),
-    ("Pops, `GETDEL`, `RENAME`, `SMOVE`, `APPEND`",
+    ("Pops, `GETDEL`, `APPEND`",
      "They [may need a majority](../build/types.md#commands-that-read-and-then-write) of the key's replicas."),
     ("`MULTI`, `EVAL`, `FCALL` and their variants",
      "They are [atomic on one key](../build/types.md#batches-on-one-key). Scripts on several keys are refused."),

@@ -23,7 +23,7 @@ from quorate.data.session import Failed, Session, stop_if_abandoned
 from quorate.data.workspaces.one_key import KeyWorkspace
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import VersionVector
-from quorate.storage.element_types import Elements, ElementValue
+from quorate.storage.element_types import ElementValue
 from quorate.values.collections.members import PagedMembers, bounded
 from quorate.values.collections.partial_records import refuse_oversized_pages
 from quorate.values.elements.changes import ASSIGN, Change
@@ -259,16 +259,6 @@ class CollectionCopy:
         """Return the `Adoption` that makes the target key point to the copied tree."""
         assert self._build is not None, "it was updated"
         return self._build.adoption(seen)
-
-    async def elements(self, builder: Builder, begin: int, end: int) -> Elements:
-        """Read the members from index `begin` to `end` of the copied version."""
-        assert self._copied_version is not None, "it was updated"
-        return await self._read_fetching_pages(builder, partial(self._copied_version.slice, begin, end))
-
-    def step(self) -> int:
-        """Return how many members to read at a time from the copied version."""
-        assert self._copied_version is not None, "it was updated"
-        return min(_MEMBERS_PER_STEP // 2, self._copied_version.chunk_members())
 
     async def _read_fetching_pages[T](self, builder: Builder, reader: Callable[[], T]) -> T:
         """Run `reader`, and fetch the pages that it lacks. Fetched pages are kept only for this read."""

@@ -40,8 +40,6 @@ from quorate.data.workspaces.operations import done
 from quorate.data.workspaces.publications import Message
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
-from quorate.dynamo.ring.buckets import majority
-from quorate.dynamo.versions.version_vectors import descends
 from quorate.interface.feeds import FeedRequest
 from quorate.interface.index_queries import EntriesRequest
 from quorate.interface.notifications.protocol import SUBSCRIBES
@@ -69,9 +67,6 @@ type Operation[T] = Coroutine[Any, Any, T]
 _ELEMENT_OVERHEAD_BYTES: Final = 100
 """The memory that one element of a collection takes, beyond its name and value."""
 _QUEUE_KINDS: Final = frozenset([LIST, SORTED_SET, STREAM])
-_REPLICAS_OUTDATED: Final = Failure(
-    "unavailable", "the replicas that answered are outdated for this key, so nothing was moved; try again"
-)
 
 
 class Session:
@@ -249,13 +244,7 @@ class Session:
     async def get_before_write(self, key: Key) -> GetResult:
         """Read from enough replicas that a write can be based on the result."""
         properties = self.store.bucket_properties(key[0])
-        source = self.settings.locked_source
-        if source is None or source[0] != key:
-            self.read_before_write = found = await self.get(key, properties.r_before_write)
-            return found
-        found = await self.get(key, max(properties.r_before_write, majority(properties.n)))
-        if found.found and not descends(found.context.clock, source[1]):
-            raise Failed(_REPLICAS_OUTDATED)
+        self.read_before_write = found = await self.get(key, properties.r_before_write)
         return found
 
     @property
@@ -316,7 +305,7 @@ class Session:
         return result
 
     def _gave_up_before_writing(self) -> GaveUp:
-        """A command that is partly done, such as a RENAME that has copied its key, finishes without its client."""
+        """A command that is partly done, such as an MSET that has written a key, finishes without its client."""
         return never_gives_up if self.has_written else self.gave_up
 
     def _with_options(self, request: PutRequest) -> PutRequest:
@@ -324,9 +313,6 @@ class Session:
         options = settings.options
         if options is not DEFAULTS:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
-        target = settings.move_target
-        if target is not None and target[0] == (request.bucket, request.key) and target[1].w:
-            request = replace(request, w=max(request.w, target[1].w), strict=True)
         if settings.lock_token:
             request = replace(request, lock_token=settings.lock_token)
         return request

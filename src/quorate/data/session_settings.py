@@ -9,10 +9,7 @@ from msgspec import Struct
 
 from quorate.base.admission.presence import ALWAYS_PRESENT, Presence
 from quorate.base.admission.turns import Turn
-from quorate.data.keys import Key
-from quorate.dynamo.versions.record import VersionVector
 from quorate.interface.local_reads import Reader
-from quorate.interface.store import MovedCopy
 
 
 class Options(NamedTuple):
@@ -70,13 +67,8 @@ class Settings(Struct, frozen=True, kw_only=True):
     """True if a multi-key commit need not store its reply for retries, because the transaction's commit record shows
     the outcome for long enough."""
 
-    # What a running move, such as RENAME, requires of reads and writes (`moves`).
-    locked_source: tuple[Key, VersionVector] | None = None
-    """The source key, and its version when it was locked. A read of that key must be at least as recent."""
     lock_token: int = 0
-    """The token of the lock that writes require, or 0."""
-    move_target: tuple[Key, MovedCopy] | None = None
-    """The target key, and the value copied to it, if other regions must store that before the source is removed."""
+    """The token of the lock that writes require (`target_locks`), or 0."""
 
 
 USUAL: Final = Settings()

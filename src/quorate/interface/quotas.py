@@ -23,10 +23,6 @@ class QuotaState(Protocol):
     def reached_limits(self, bucket: bytes, key: bytes) -> list[bytes]:
         """The names in `full` that keep the key from growing."""
 
-    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> Callable[[], None]:
-        """Exempt the key `target` from the limits that also cover `source`, since a move does not change their size.
-        Returns a function that ends the exemption."""
-
     def refresh(self, done: Callable[[None], None]) -> None:
         """Call `done` once `full` reflects all earlier writes."""
 

@@ -136,17 +136,6 @@ RestoredRecord = tuple[bytes, bytes, bytes]
 """(bucket, key, body) of a record from a backup."""
 
 
-class MovedCopy(Protocol):
-    """The copy that a move such as RENAME has written under the target key. Other regions must store it before the
-    source key is removed."""
-
-    w: int
-    """How many replicas must acknowledge the new key, not counting fallbacks. It is 0 in a `conflicts=none` bucket."""
-
-    def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
-        """Store the new key in the other regions. After a failure, call again. `timeout_ms=0` selects the default."""
-
-
 class HistoryBounds(NamedTuple):
     """The limits within which a read can show whether an earlier write to a key has taken effect."""
 
@@ -204,10 +193,6 @@ class KeyStore(Protocol):
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         """Fetch the `missing` pages of a large collection from other nodes."""
-
-    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> MovedCopy | Failure | None:
-        """Prepare to move `source` to `target`, as in RENAME. Returns a `MovedCopy` if other regions must store the
-        target before the source is removed, a `Failure` if such a region is unreachable, and otherwise None."""
 
     def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
         """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""

@@ -37,7 +37,7 @@ from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS
 WRITE: Final = 0
 """The lease mode for a write that depends on the old value (see `needs_lease`)."""
 MOVE: Final = 1
-"""The lease mode that locks the keys of RENAME, SMOVE or a …STORE command (`node.available.leases.move_locks`)."""
+"""The lease mode that locks the key of a …STORE command or a pop in doubt (`node.available.leases.move_locks`)."""
 EXPIRE: Final = 2
 """The lease mode for a change of a string's TTL. It excludes only `MOVE`, because a concurrent move could copy the
 value with its old TTL. Other writes merge with the change."""
@@ -74,7 +74,7 @@ class Grant:
         self.since_ms = since_ms
         self.until = until
         self.is_target = False
-        """True for a lease on the destination key of RENAME or a similar command. Once it has expired, it is revoked
+        """True for a lease on the destination key of a command such as SUNIONSTORE. Once it has expired, it is revoked
         only when another `MOVE` lease is granted."""
         self.is_granted = False
         self.ends_ms = 0.0

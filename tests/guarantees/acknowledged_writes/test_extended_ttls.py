@@ -67,7 +67,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
 def test_persist_keeps_a_string_although_the_key_is_reused_across_a_partition(conflicts: str, change: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    writes = ["INCR @; GETDEL @", "INCR @; RENAME @ @x", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
+    writes = ["INCR @; GETDEL @", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
     write_on_both_sides(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
     found = [cluster.call(cluster.second, on_numbered_key(number, "GET @")) for number in range(len(writes))]
     assert found == [b"50" if change == "PERSIST @" else None] * len(writes)
@@ -128,22 +128,6 @@ def test_a_node_remembers_a_partition_even_if_it_wrote_nothing_during_it(restart
     assert cluster.nodes[cluster.first].peers.apart_since_ms((cluster.second,), EXPIRED_KEPT_MS)
 
 
-def test_a_moved_set_member_does_not_return_when_a_ttl_is_extended() -> None:
-    expected = {
-        ("SADD @ a z", "SADD @ a; SMOVE @ @x a", "SMEMBERS @"): [b"z"],
-        (f"SADD @ a {MEMBERS}", "SADD @ a; SMOVE @ @x a", "SCARD @"): 2_000,
-        ("HSET @ a 1 z 1", "HSET @ a 2; RENAME @ @x", "HGETALL @"): [b"z", b"1"],
-        ("ZADD @ 1 a 1 z", "ZADD @ 2 a; ZINCRBY @ 1 a; RENAME @ @x", "ZRANGE @ 0 -1"): [b"z"],
-    }
-    cluster = tagged_cluster()
-    write_on_both_sides(
-        cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", lines) for creation, lines, _ in expected], 2_500
-    )
-    assert {
-        case: cluster.call(cluster.first, on_numbered_key(at, case[2])) for at, case in enumerate(expected)
-    } == expected
-
-
 def short_lived_set_commands(begin: int, end: int, members: int) -> str:
     lines = ["SADD @ " + " ".join([f"m{number}-{at}" for at in range(members)]) for number in range(begin, end)]
     return "; ".join([f"{line}; PEXPIRE @ 5; wait 700" for line in lines])
@@ -175,18 +159,6 @@ def test_records_of_expiring_keys_do_not_grow_while_a_node_fails_repeatedly() ->
     records = cluster.nodes[cluster.first].storage.records
     members, string = [records.previous(stored_key(cluster, key)).record for key in (b"{k}0", b"{k}1")]
     assert len(expiry_elements(members.elements)) < ALL_BOUNDARIES_MAX + 20 and len(string.siblings) < 8
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
-def test_persist_keeps_set_members_although_the_key_is_renamed_across_a_partition(members: str) -> None:
-    cluster = tagged_cluster()
-    write_on_both_sides(
-        cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500
-    )
-    moved = {"z", *members.split()}
-    found = [cluster.call(cluster.first, on_numbered_key(0, read)) for read in ("SCARD @", "SCARD @x")]
-    assert found == [len(set(MEMBERS.split()) - moved), len(moved)]
 
 
 # --- The other side may edit the key.

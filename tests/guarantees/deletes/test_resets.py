@@ -44,13 +44,11 @@ def sketch_sizes(cluster: RedisCluster) -> list[int]:
     "creation",
     [
         f"{pfadd_command(0, 50)}; {pfadd_command(50, 99)}",
-        f"{pfadd_command(0, 99)}; RENAME b:{{k}} b:{{k}}2; RENAME b:{{k}}2 b:{{k}}",
+        f"{pfadd_command(0, 99)}; COPY b:{{k}} b:{{k}}2; COPY b:{{k}}2 b:{{k}} REPLACE",
     ],
-    ids=["added", "moved"],
+    ids=["added", "copied"],
 )
-@pytest.mark.parametrize(
-    "reset", ["DEL b:{k}", "KV.DEL b:{k}", "KV.DEL b:{k} CTX @", "RENAME b:{k} b:{k}3", "PEXPIRE b:{k} 5; wait 10"]
-)
+@pytest.mark.parametrize("reset", ["DEL b:{k}", "KV.DEL b:{k}", "KV.DEL b:{k} CTX @", "PEXPIRE b:{k} 5; wait 10"])
 def test_a_hyperloglog_reset_keeps_only_the_elements_that_it_has_not_seen(
     conflicts: str, creation: str, reset: str
 ) -> None:
@@ -82,11 +80,10 @@ def test_a_hyperloglog_count_stays_exact_through_many_network_partitions() -> No
 
 
 @pytest.mark.parametrize("delay_ms", range(4))
-@pytest.mark.parametrize("reset", ["KV.DEL b:{k}", "RENAME b:{k} b:{k}2"])
-def test_a_hyperloglog_reset_that_races_with_an_add_removes_the_earlier_elements(reset: str, delay_ms: int) -> None:
+def test_a_hyperloglog_reset_that_races_with_an_add_removes_the_earlier_elements(delay_ms: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, pfadd_command(0, 50))
-    race(cluster, (0, cluster.second, reset), (delay_ms, cluster.first, pfadd_command(50, 51)))
+    race(cluster, (0, cluster.second, "KV.DEL b:{k}"), (delay_ms, cluster.first, pfadd_command(50, 51)))
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") in (0, 1)
 
 
@@ -115,10 +112,10 @@ def test_old_hyperloglog_sketches_are_dropped_once_no_reset_can_be_in_flight() -
     )
 
 
-@pytest.mark.parametrize("moved", [False, True])
-def test_a_hyperloglog_context_is_refused_once_its_sketch_has_been_merged_away(moved: bool) -> None:
+@pytest.mark.parametrize("copied", [False, True])
+def test_a_hyperloglog_context_is_refused_once_its_sketch_has_been_merged_away(copied: bool) -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, pfadd_command(0, 50) + "; RENAME b:{k} b:{k}2; RENAME b:{k}2 b:{k}" * moved)
+    cluster.call(cluster.first, pfadd_command(0, 50) + "; COPY b:{k} b:{k}2; COPY b:{k}2 b:{k} REPLACE" * copied)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
     cluster.on_both_sides("PING", pfadd_command(50, 51))
     later = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.cheap_cases
 
 WRITES = [
     *["SET b:k old", "DEL b:k", "APPEND b:k old", "PEXPIRE b:k 1", "MSET b:k old b:j old", "KV.PUT b:k old"],
-    *["RENAME b:k b:j", "GET b:k; SET b:k old", "MULTI; SET b:k old; SET b:j old; EXEC"],
+    *["COPY b:k b:j", "GET b:k; SET b:k old", "MULTI; SET b:k old; SET b:j old; EXEC"],
 ]
 
 

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.cheap_cases
 
 EXPIRED = ["SET b:k 1 PX 50", "wait"]
 EDITS = ["APPEND b:k 2", "SETRANGE b:k 0 3", "SET b:k 4 KEEPTTL"]
-REMOVALS = ["GETDEL b:k", "DEL b:k", "RENAME b:k b:other", "PEXPIRE b:k -1"]
+REMOVALS = ["GETDEL b:k", "DEL b:k", "PEXPIRE b:k -1"]
 TTL_CHANGES = ["PERSIST b:k", "EXPIRE b:k 900", "PEXPIRE b:k 50"]
 OTHERS = ["INCR b:k", "GETSET b:k 5", "SET b:k 6 NX", "SADD b:k m", "SREM b:k m", "SETBIT b:k 7 1"]
 

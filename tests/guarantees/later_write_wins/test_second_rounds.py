@@ -106,7 +106,7 @@ VALUES_AFTER_WRITE = {
     "KV.PUT b:{k} new CTX @": [b"new"],
     "KV.DEL b:{k} CTX @": [],
 }
-READ_AND_REMOVE_COMMANDS = ["GETDEL b:{k}", "GETSET b:{k} new", "RENAME b:{k} b:{k}-moved"]
+READ_AND_REMOVE_COMMANDS = ["GETDEL b:{k}", "GETSET b:{k} new"]
 SEEDS = 60
 
 

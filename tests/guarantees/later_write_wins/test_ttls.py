@@ -197,7 +197,7 @@ def race_ttl_changes(
 
 @pytest.mark.extended
 @each_always_writable_kind
-@pytest.mark.parametrize("replacement", ["SET b:k new PX 60", "SET b:k x; SET b:k y", "DEL b:k", "RENAME b:k b:{k}"])
+@pytest.mark.parametrize("replacement", ["SET b:k new PX 60", "SET b:k x; SET b:k y", "DEL b:k", "GETDEL b:k"])
 def test_the_later_ttl_change_wins_whichever_command_replaced_the_value(conflicts: str, replacement: str) -> None:
     assert race_ttl_changes(conflicts, "SET b:k 1 EX 300", "PERSIST b:k", replacement, "EXPIRE b:k 600") == 600
 

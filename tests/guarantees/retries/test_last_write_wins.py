@@ -73,7 +73,7 @@ def test_a_later_write_replaces_all_attempts_of_a_put_that_lost_by_timestamp(
         ("PEXPIRE b:{k} 5; wait 10; PERSIST b:{k}; GET b:{k}", None),
         ("PEXPIRE b:{k} 5; wait 10; INCR b:{k}; GET b:{k}", b"1"),
         ("PEXPIRE b:{k} 5; wait 10; APPEND b:{k} +; GET b:{k}", b"+"),
-        ("RENAME b:{k} b:{k}2; GET b:{k}2", b"7"),
+        ("COPY b:{k} b:{k}2; GET b:{k}2", b"7"),
     ],
 )
 def test_a_write_that_lost_by_last_write_wins_stays_hidden(lines: str, reply: object) -> None:

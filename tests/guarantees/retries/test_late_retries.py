@@ -126,7 +126,7 @@ def test_the_tests_catch_nodes_that_do_not_store_the_operation_ids_of_replaced_w
         ("GETDEL b:{k}", b"new"),
         ("APPEND b:{k} +; GET b:{k}", b"new+"),
         ("GETEX b:{k} EX 99", b"new"),
-        ("RENAME b:{k} b:{k}2; GET b:{k}2", b"new"),
+        ("COPY b:{k} b:{k}2; GET b:{k}2", b"new"),
     ],
 )
 @pytest.mark.usefixtures("no_background")

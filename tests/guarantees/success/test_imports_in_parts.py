@@ -41,7 +41,7 @@ def put_first_part(
 
 @pytest.mark.slow
 @each_bucket_kind
-@pytest.mark.parametrize("ending", ["DEL @", "PEXPIRE @ 1", "RENAME @ b:{k}"])
+@pytest.mark.parametrize("ending", ["DEL @", "PEXPIRE @ 1"])
 def test_an_import_part_that_races_with_the_removal_of_its_key_does_not_recreate_it(
     conflicts: str, ending: str
 ) -> None:

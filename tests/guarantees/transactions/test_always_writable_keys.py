@@ -231,7 +231,7 @@ def test_overwrites_reply_as_separate_commands_would() -> None:
         ["SET b:0 1", "EXPIRE b:1 5"],
         ["SET b:0 1 KEEPTTL", "SET b:1 1"],
         ["SET b:0 1", "SADD b:1 m"],
-        ["SET b:0 1", "RENAME b:0 b:1"],
+        ["SET b:0 1", "COPY b:0 b:1"],
         ["SET b:0 1", "SET c:0 1"],
         ["SET b:0 1", "DBSIZE"],
     ],

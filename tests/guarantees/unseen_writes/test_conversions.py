@@ -249,10 +249,10 @@ def test_a_context_from_before_a_conversion_does_not_cover_later_increments(conf
 
 
 @each_always_writable_kind
-def test_an_old_context_does_not_delete_a_hyperloglog_that_was_renamed_onto_its_key(conflicts: str) -> None:
+def test_an_old_context_does_not_delete_a_hyperloglog_that_was_copied_onto_its_key(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_after_commands(cluster, "PFADD @ a b")
-    assert not isinstance(run_commands(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
+    assert not isinstance(run_commands(cluster, f"PFADD @x c; COPY @x @ REPLACE; KV.DEL @ CTX {context}"), Exception)
     assert agreed_reply(cluster, "PFCOUNT @") == 1
 
 

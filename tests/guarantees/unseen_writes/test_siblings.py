@@ -90,13 +90,6 @@ def test_equal_siblings_count_as_one_value() -> None:
     assert cluster.call(cluster.first, "APPEND b:k 2; GET b:k") == b"12"
 
 
-def test_a_renamed_key_keeps_its_siblings() -> None:
-    cluster = RedisCluster()
-    write_siblings(cluster, b"1", b"2")
-    assert is_refused(cluster.call(cluster.first, "RENAME b:k b:other; GET b:other"))
-    assert stored_values(cluster, "b:other") == [b"1", b"2"]
-
-
 @pytest.mark.parametrize("option", ["", " TTL 1000"])
 def test_a_set_does_not_hide_a_concurrent_write_with_a_context(option: str) -> None:
     cluster = RedisCluster()
@@ -113,7 +106,7 @@ def test_a_set_wins_over_an_earlier_command_on_the_other_side_of_a_partition(bef
     cluster.on_both_sides(one, other)
     assert len(stored_values(cluster)) == 2
     assert cluster.call(cluster.first, "INCR b:k; GET b:k") == b"3"
-    assert cluster.call(cluster.first, "RENAME b:k b:other; GET b:other") == b"3"
+    assert cluster.call(cluster.first, "COPY b:k b:other; GET b:other") == b"3"
 
 
 def test_appends_on_both_sides_of_a_partition_are_not_hidden() -> None:

@@ -1,4 +1,4 @@
-"""Commands with a condition. Quorate supports them in `conflicts=none` buckets.
+"""Commands with a condition, and moves. Quorate supports them in `conflicts=none` buckets.
 
 GT and LT compare with times that do not depend on when the command arrives.
 """
@@ -27,7 +27,13 @@ MSETNX key value key
 HSETNX key field value
 HSETNX key field value
 HSETNX key field
+RENAME key key
+RENAME key key
+RENAME key
 RENAMENX key key
+SMOVE key key member
+SMOVE key key member
+SMOVE key key
 EXPIRE key lifetime NX
 EXPIRE key lifetime XX
 EXPIRE key lifetime NX GT

@@ -18,9 +18,6 @@ COPY key key
 COPY key key REPLACE
 COPY key key DB 0
 COPY key key junk
-RENAME key key
-RENAME key key
-RENAME key
 PEXPIRE key 9223372036854770000
 TYPE key
 TYPE key

@@ -27,9 +27,6 @@ SPOP key 1 1
 SRANDMEMBER key
 SRANDMEMBER key number
 SRANDMEMBER key junk
-SMOVE key key member
-SMOVE key key member
-SMOVE key key
 SINTER key
 SINTER key key
 SINTER key key key

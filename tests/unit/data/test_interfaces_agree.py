@@ -210,9 +210,7 @@ def test_commands_give_the_same_result_over_the_redis_protocol_http_and_python(
 
 
 @pytest.mark.sample(10)
-@pytest.mark.parametrize(
-    "command", ["APPEND b:k 1", "SETRANGE b:k 0 2", "SET b:k 2 KEEPTTL", "RENAME b:k b:new", "COPY b:k b:new"]
-)
+@pytest.mark.parametrize("command", ["APPEND b:k 1", "SETRANGE b:k 0 2", "SET b:k 2 KEEPTTL", "COPY b:k b:new"])
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 @pytest.mark.parametrize(("lifetime", "ttl"), [("TTL b:k", 33), ("EXPIRE b:k 33", 23), ("PERSIST b:k", -1)])
 def test_a_write_restarts_a_bucket_ttl_but_not_a_key_ttl(command: str, conflicts: str, lifetime: str, ttl: int) -> None:

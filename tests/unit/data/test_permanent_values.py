@@ -45,11 +45,11 @@ def test_a_bucket_ttl_that_is_set_later_does_not_apply_to_permanent_values(
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize(("writes", "ttl"), [("SET b:k 1", 50), ("SET b:k 1 EX 9; PERSIST b:k", -1)])
-def test_a_renamed_value_gets_the_ttl_of_its_new_bucket_unless_it_is_permanent(
+def test_a_copied_value_gets_the_ttl_of_its_new_bucket_unless_it_is_permanent(
     conflicts: str, writes: str, ttl: int
 ) -> None:
     client = client_of(conflicts)
-    for line in (*writes.split("; "), "RENAME b:k timed:k"):
+    for line in (*writes.split("; "), "COPY b:k timed:k"):
         client.call(*line.split())
     assert client.call("TTL", "timed:k") == ttl
 
@@ -67,6 +67,6 @@ def test_persist_makes_a_key_of_any_type_permanent_even_if_it_had_no_ttl(
     client.call("KV.BUCKET", "b", f"conflicts={conflicts}")
     client.call("KV.BUCKET", "timed", f"conflicts={conflicts}", "ttl=50")
     lines = ["MULTI", "PERSIST b:k", then, "EXEC"] if together else ["PERSIST b:k", then]
-    for line in (first, *lines, "RENAME b:k timed:k"):
+    for line in (first, *lines, "COPY b:k timed:k"):
         client.call(*line.split())
     assert client.call("TTL", "timed:k") == -1

@@ -147,6 +147,11 @@ def for_target(feature: str) -> ConsensusOf:
     return lambda arguments, keys: (keys[1:], feature)
 
 
+def if_keys_differ(feature: str) -> ConsensusOf:
+    """Require `conflicts=none` for both keys of a move, unless they are the same."""
+    return lambda arguments, keys: (keys if keys[0] != keys[-1] else [], feature)
+
+
 def if_in_place(feature: str) -> ConsensusOf:
     """Require `conflicts=none` for a destination that is also a source."""
     return lambda arguments, keys: (keys[:1] if keys[0] in keys[1:] else [], feature)

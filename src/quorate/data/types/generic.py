@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Code, CodedError
+from quorate.base.failure import Code
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data import moves, paged_reads, slices
 from quorate.data.built_trees import CollectionCopy, begin_copy, builder_to_copy
@@ -22,7 +22,7 @@ from quorate.data.ttls import BUCKET, NEVER, string_put
 from quorate.data.types import lists, strings
 from quorate.data.workspaces.operations import done, then
 from quorate.dynamo.requests import GetResult
-from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
+from quorate.dynamo.versions.record import VALUE, Context
 from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.elements.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
 from quorate.values.elements.elements import EXPIRY, HASH, LIST, STREAM, TYPE_NAMES
@@ -30,7 +30,6 @@ from quorate.values.expiry.fields import assignments
 from quorate.values.pages.adoption import Builder
 from quorate.values.pages.layout import roots_of
 from quorate.values.requests import PutRequest
-from quorate.values.versions.conflicts import must_be_merged
 
 _DELETE_ATTEMPTS_MAX: Final = 100
 _DELETE_RETRY_MS: Final = 50
@@ -110,8 +109,7 @@ async def _run_copy_or_rename(
     body: Callable[[Session, Key, Key, bool, CollectionCopy | None], Operation[bool | None]],
     run: Callable[[Callable[[Session], Operation[bool | None]]], Operation[bool | None]],
 ) -> bool:
-    """Run a copy or rename (`body`) inside the transaction or locks that `run` provides. A large source takes two
-    passes.
+    """Run a copy or rename (`body`) inside the transaction that `run` may provide. A large source takes two passes.
 
     In the first pass, `body` finds that the source is large, and returns None. The collection is then copied while no
     key is locked. The second pass copies only what has changed since.
@@ -176,8 +174,12 @@ async def _copy(
     session: Session, source: Key, target: Key, overwrite: bool, copied: CollectionCopy | None
 ) -> bool | None:
     found = await session.get_before_write(source)
-    if not found.found:
-        return False
+    return found.found and await _copy_found(session, source, found, target, overwrite, copied)
+
+
+async def _copy_found(
+    session: Session, source: Key, found: GetResult, target: Key, overwrite: bool, copied: CollectionCopy | None
+) -> bool | None:
     require_target_supports_type(session, found, target)
     if builder := builder_to_copy(session, found):
         return (
@@ -218,59 +220,24 @@ async def create(session: Session, request: PutRequest) -> bool:
 async def rename(session: Session, source: Key, target: Key, overwrite: bool = True) -> bool:
     """Rename a key. Returns False if the target exists and must not be overwritten."""
     if not overwrite:
-        require_no_conflicts(session.store, [target])
+        require_no_conflicts(session.store, [target, source])
     return await _run_copy_or_rename(
-        session, source, target, overwrite, _rename, partial(moves.run, session, source, target)
+        session, source, target, overwrite, _rename, partial(moves.run, session, source, target, moves.RENAME_NEEDS)
     )
 
 
 async def _rename(
     session: Session, source: Key, target: Key, overwrite: bool, copied: CollectionCopy | None
 ) -> bool | None:
-    """Write the target and then remove the source, so the value is never missing. Concurrent additions to the source
-    stay."""
     found = await session.get_before_write(source)
     if not found.found:
         raise CallerError("no such key")
     if source == target:
         return overwrite
-    require_target_supports_type(session, found, target)
-    moves.begin(session, source, target)
-    if builder := builder_to_copy(session, found):
-        if copied is None:
-            return None
-        done = await _adopt_copied_tree(session, source, found, target, overwrite, builder, copied)
-        if done and session.workspace:
-            await session.put(PutRequest(*source, changes=DELETE))
-        elif done:
-            await moves.remove_large(session, source, found, partial(copied.elements, builder), copied.step())
-        return done
-    found = await paged_reads.as_one_value(session, source, found)
-    first, *others = _split_by_sibling(session, found, target)
-    request = replace(copy_request(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
-    if not (await session.put(request)).done:
-        return False
-    session.progress = "only some siblings were copied, and the source key still has all of them"
-    for other in others:
-        await session.put(copy_request(session, source, other, target, EMPTY_CONTEXT))
-    if session.workspace:
+    is_copied = await _copy_found(session, source, found, target, overwrite, copied)
+    if is_copied:
         await session.put(PutRequest(*source, changes=DELETE))
-    else:
-        await moves.remove(session, source, found)
-    return True
-
-
-def _split_by_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:
-    """Split `found` into one result for each sibling that must move, oldest first, as a put writes only one value."""
-    if not must_be_merged(found.siblings):
-        return [found]
-    if session.workspace or session.store.bucket_properties(target[0]).conflicts != "siblings":
-        raise CodedError(
-            f"the key has {len(found.siblings)} siblings, which can move only to a conflicts=siblings bucket, and not "
-            "in a transaction; read them with KV.GET, and write one value first",
-            Code.SIBLINGS,
-        )
-    return [replace(found, siblings=[one]) for one in found.siblings]
+    return is_copied
 
 
 def expiry_in_target(session: Session, source: Key, found: GetResult, target: Key) -> int:

@@ -22,7 +22,7 @@ from typing import Final, Protocol
 
 from quorate.base.failure import Code
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, ISOLATED_MS_MAX
-from quorate.data import built_trees, moves, paged_reads
+from quorate.data import built_trees, paged_reads, target_locks
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.transactions.attempts import CONTENDED
@@ -122,7 +122,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
 
     while True:
         try:
-            return await moves.with_lock(session, target, attempt, ends_ms)
+            return await target_locks.with_lock(session, target, attempt, ends_ms)
         except Failed as error:
             if error.failure.code is Code.LOCK_EXPIRED:
                 last_read = None  # The write failed before its condition was tested, so it does not count as refused.
@@ -146,7 +146,7 @@ async def _try_store(
         size, builder = len(members), built_trees.builder_of(session)
         assert builder is not None, "a node with pages has one"
         adoption = await built_trees.build_from_members(session, builder, key, kind, members, found)
-        await moves.lock_target(session, key)  # Renew the lock, which may have expired while the tree was built.
+        await target_locks.acquire(session, key)  # Renew the lock, which may have expired while the tree was built.
         try:
             await session.put(PutRequest(*key, changes=adoption.changes()))
         except Failed as error:
@@ -169,8 +169,8 @@ async def _write_edit(session: Session, key: Key, kind: bytes, found: GetResult,
     changes = edit.changes
     if not changes or edit.needs_lease or needs_lease((changes[0],)):
         # Begin with a guard that takes the key's lease, and makes W replicas store what was read. A write that began
-        # with `REMOVE_SEEN` would be mistaken for the last step of a move such as RENAME, which needs the region that
-        # grants the bucket's leases.
+        # with `REMOVE_SEEN` would be mistaken for the completion of a pop, which needs the region that grants the
+        # bucket's leases.
         changes.insert(0, Change(REQUIRE_TYPE, changes[0].name[:1] if changes else kind))
     has_own = found.own_expiry_ms != BUCKET
     # Even without changes, the write restarts the bucket's `ttl`. If the key was absent at the read, leave the TTL

@@ -51,11 +51,12 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
 async def move(session: Session, source: Key, target: Key, member: bytes) -> bool:
     """Move a member to another set, and return whether the source had it."""
     check_element_name(len(member))
-    return await moves.run(session, source, target, lambda inside: _move(inside, source, target, member))
+    return await moves.run(
+        session, source, target, moves.SMOVE_NEEDS, lambda inside: _move(inside, source, target, member)
+    )
 
 
 async def _move(session: Session, source: Key, target: Key, member: bytes) -> bool:
-    """Add the member to the target before removing it from the source, so it is always in at least one."""
     exists, found = await elements.look(session, source, SET, lambda one: (bool(one), one.named(SET + member)), True)
     if not exists:
         return False
@@ -64,12 +65,8 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
         # A target of another type is an error, even if nothing moves.
         elements.check_type(await session.get_before_write(target), SET)
         return present
-    moves.begin(session, source, target)
     await add(session, target, [member])
-    if session.workspace:
-        await elements.remove(session, source, SET, [member])
-    else:
-        await moves.remove(session, source, found)
+    await elements.remove(session, source, SET, [member])
     return True
 
 

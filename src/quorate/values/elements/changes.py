@@ -1,7 +1,8 @@
 """The operations that a write can request on a key's *elements*: its fields, members or counter
 (`values.elements.elements`).
 
-An *outcome* is an operation's result. A *move* is a command such as RENAME or SMOVE. See also `values.crdt.writes`.
+An *outcome* is an operation's result. See also `values.crdt.writes`. A *move* is a RENAME or SMOVE of
+always-writable keys, which only nodes of 0.17.0 still send.
 """
 
 from __future__ import annotations

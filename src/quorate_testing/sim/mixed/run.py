@@ -46,7 +46,6 @@ from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed import carts, silent_host
 from quorate_testing.sim.mixed.clients import TWIN_BUCKET, Bucket, Clients, KeyUnderTest
 from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, VALUE_TYPES, choose_features, count_pairs
-from quorate_testing.sim.mixed.last_moves import Move, draw_moves
 from quorate_testing.sim.mixed.leaving_clients import LeavingClients
 from quorate_testing.sim.mixed.operator import OPERATOR_REQUEST_LIMIT_MS, Backup, Operator, Stuck
 from quorate_testing.sim.mixed.redis_port import Words, to_model_reply
@@ -77,7 +76,6 @@ CARTS_COUNTER: Final = "carts on the small side of a partition"
 SILENCE_COUNTER: Final = "writes that clients retried beside a silent host"
 BEYOND_CLOCK_SKEW_MS: Final = 100
 """A pause that exceeds the largest clock skew, so that later writes get later timestamps on every node."""
-LAST_MOVES_COUNTER: Final = "moves during the loss of a region"
 
 
 class MixedSimulation:
@@ -317,9 +315,9 @@ class MixedSimulation:
             and not self._lost_region
             and (act := self._draw_action(f"l{number}", "lost region", 0.4))
         ):
-            self._lose_region(act.rng.choice(regions), number)
+            self._lose_region(act.rng.choice(regions))
 
-    def _lose_region(self, region: str, number: int) -> None:
+    def _lose_region(self, region: str) -> None:
         lost = [subject for subject in self._keys_under_test if subject.bucket.regions == (region,)]
         self._settle(decided_too=True)
         # The region's data must stay lost, so discard the backups and wait until former replicas in other regions have
@@ -328,55 +326,15 @@ class MixedSimulation:
         self._wait_until(
             lambda: all(map(self._is_only_on_replicas, lost)), "former replicas did not delete their copies"
         )
-        moves = self._begin_last_moves(region, number)
         self._lost_region = region
         self._operator.lose_region(region)
         self._links.heal()
         self._settle()
-        self._check_last_moves(moves)
         self._record_feature_use("lost region")
         for subject in lost:
             subject.history.append(
                 Operation((("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost")
             )
-
-    def _begin_last_moves(self, region: str, number: int) -> dict[Move, list[Any]]:
-        """Start RENAMEs and SMOVEs while frames from `region` are being lost.
-
-        Returns an empty list for each move, to which its reply is appended when it arrives.
-        """
-        act = self._draw_action(f"m{number}", "rename", 1.0)
-        if act is None:
-            return {}
-        rng, cluster = act.rng, self.cluster
-        moves = draw_moves(rng, [*self._buckets, Bucket(TWIN_BUCKET, ("none",))], region, number)
-        created = [self._call(self._any_node(rng), [move.create_command()]) for move in moves]
-        self._wait_until(lambda: all(created), "a request was never answered")
-        moves = [move for move, replies in zip(moves, created, strict=True) if replies[0] in ("OK", 1)]
-        self._wait_for_replicas(moves)
-        for (source, target), link in cluster.network.links.items():
-            if cluster.machines[source].own.region == region != cluster.machines[target].own.region:
-                link.loss = rng.choice((0.0, 0.3, 0.6))
-        started = {}
-        for move in moves:
-            started[move] = self._call(self._any_node(rng, rng.choice((region, None))), [move.command()])
-            self.loop.run_until(self.loop.now_us + rng.below(200_000))
-        return started
-
-    def _check_last_moves(self, moves: dict[Move, list[Any]]) -> None:
-        rng = self._streams.stream("last moves")
-        self._wait_until(lambda: all(moves.values()), "a move was never answered")
-        self._wait_for_replicas(list(moves))
-        for move, (reply,) in moves.items():
-            found = self._call(self._any_node(rng), move.reads())
-            self._wait_until(partial(bool, found), "a read was never answered")
-            self._reached_counts[LAST_MOVES_COUNTER] = self._reached_counts.get(LAST_MOVES_COUNTER, 0) + 1
-            if problem := move.problem(reply, found):
-                self._violations.append(Violation("model", problem))
-
-    def _wait_for_replicas(self, moves: list[Move]) -> None:
-        names = [name for move in moves for name in move.names()]
-        self._wait_until(lambda: all(map(self._replicas_agree, names)), "the replicas never converged")
 
     def _call(self, number: int, pipeline: list[Words]) -> list[Any]:
         """Send commands that are not part of any key's history. Their replies are later appended to the returned
@@ -573,7 +531,7 @@ class MixedSimulation:
         if "repeat" in features and "counter" in features and not decided and calm and count == 1 and rng.chance(0.3):
             scripts[0] += traffic.repeat_after_increment()
         for turn in itertools.count():
-            requests = traffic.write(alone=count == 1, first_client=turn % count == 0)
+            requests = traffic.write(first_client=turn % count == 0)
             scripts[turn % count] += [*requests, traffic.read()] if rng.chance(0.6) else requests
             writes -= max(1, len(requests) - 1, 0 if decided else sum(len(one.commands) for one in requests[:1]))
             if writes <= 0:

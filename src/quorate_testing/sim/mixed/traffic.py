@@ -71,10 +71,8 @@ class Traffic:
         )
         return Request(((name, KEY, *arguments),))
 
-    def write(self, alone: bool, first_client: bool) -> list[Request]:
-        """Draw a random write, together with any read that belongs to it. `alone` is true if no other client writes the
-        key in this round.
-        """
+    def write(self, first_client: bool) -> list[Request]:
+        """Draw a random write, together with any read that belongs to it."""
         rng = self._rng
         feature = rng.choice(("rename", "multi", "script", "context", "", "", "", ""))
         if feature not in self._features:
@@ -83,7 +81,7 @@ class Traffic:
         if feature == "context":
             return self._draw_writes_with_context()
         if feature == "rename":
-            return self._draw_move(alone) if first_client else []
+            return self._draw_move() if first_client else []
         drawn = [self._wrapped_command() for _ in range(1 + rng.below(3 if self._uses_consensus else 2))]
         commands = tuple(command for command, _ in drawn)
         features = (feature, *(name for _, names in drawn for name in names))
@@ -128,10 +126,10 @@ class Traffic:
         )
         return [Request((command,), ("context",)) for command in ((*FULL_READ, context), *writes)]
 
-    def _draw_move(self, alone: bool) -> list[Request]:
-        """Draw a RENAME or COPY. RENAME is not atomic, so it is drawn only if no other client writes its source."""
-        choices = [("COPY", KEY, TWIN, "REPLACE"), ("COPY", TWIN, KEY, "REPLACE"), ("RENAME", TWIN, KEY)]
-        command = self._rng.choice([*choices, ("RENAME", KEY, TWIN)] if alone else choices)
+    def _draw_move(self) -> list[Request]:
+        copies = [("COPY", KEY, TWIN, "REPLACE"), ("COPY", TWIN, KEY, "REPLACE")]
+        renames = [("RENAME", TWIN, KEY), ("RENAME", KEY, TWIN)] if self._uses_consensus else []
+        command = self._rng.choice([*copies, *renames])
         return [Request((command,), ("rename",)), Request((("KV.GET", TWIN),))]
 
     def _wrapped_command(self) -> tuple[Command, tuple[str, ...]]:

@@ -5,7 +5,7 @@ A command behaves the same on its own, in MULTI and in a script.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.model.facts import (
@@ -289,40 +289,21 @@ def _run_key_command(step: Step, key: Key, words: list[str]) -> object:
         case ["COPY", target, "REPLACE"]:
             return int(_copy(step, key, Key(step, target)))
         case ["RENAME", target]:
-            if step.conflicts == "siblings" and sum(map(is_text, key.facts())) > 1 and key.choose.maybe():
-                raise Refused("ERR")  # The twin's bucket cannot hold siblings.
-            if not _copy(step, key, Key(step, target)):
+            if step.conflicts != "none" or not _copy(step, key, Key(step, target)):
                 raise Refused("ERR")
-            if step.unfinished and not step.is_transaction and key.choose.maybe():
-                return None  # An unanswered RENAME may have written the target without removing the source.
-            if step.conflicts != "none" and not step.now.surely_before(key.end) and key.choose.maybe():
-                return "OK"  # The source expired before RENAME could remove it, so a slower clock still shows it.
-            _remove_moved(key)
+            key.clear()
             return "OK"
     raise ValueError(words)
 
 
-def _remove_moved(key: Key) -> None:
-    """Remove the source key of a RENAME. If the key also holds a hidden value of another type, that value may stay. The
-    removal then counts as a write to it, and restarts the bucket's `ttl`."""
-    if key.hides_another_type and key.choose.maybe():
-        for name in {fact.name for fact in key.facts()}:
-            key.remove(key.type, name)
-        key.changed()
-    else:
-        _remove_returned_value(
-            key, lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe()
-        )
-
-
-def _remove_returned_value(key: Key, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
+def _remove_returned_value(key: Key) -> None:
     """Remove the value that a command returned. An expired value may stay, in case a concurrent write has extended
     its TTL.
     """
     expired = [fact for fact in key.all if fact not in key.live]
     spared = expired if not all(is_text(fact) or fact.type == LIFETIME for fact in expired) else []
     spared = spared if spared and key.choose.maybe() else []
-    key.clear(lambda fact: fact not in spared and covered(fact))
+    key.clear(lambda fact: fact not in spared)
 
 
 def _copy(step: Step, source: Key, target: Key) -> bool:

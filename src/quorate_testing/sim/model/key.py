@@ -43,10 +43,6 @@ class Step:
     """For each key, the `ttl` of its bucket."""
     alone: bool
     """True if no other write is concurrent, so expired values cannot return."""
-    unfinished: bool
-    """True if the command's outcome is unknown."""
-    is_transaction: bool
-    """True if the command changes all its keys or none."""
     inherits: bool
     """True if this write keeps the key's TTL, and a concurrent TTL change must also apply to the value it writes."""
     binds_lifetime: bool
@@ -82,7 +78,6 @@ class Key:
         """The key's type, or empty if it does not exist. If concurrent writes left several types, one hides the
         others.
         """
-        self.hides_another_type = len(types) > 1
         self.lifetime = lifetime_of(self.live, step.now, choose) if types else None
 
     def _without_stray_lifetimes(self) -> list[Fact]:

@@ -59,8 +59,8 @@ _ADDITIONS: Final = frozenset({*_READ_COMMAND_BY_INCREMENT, "HSET", "SADD", "ZAD
 """Commands that add to a counter or collection. Their coordinator may write before it has read the other replicas."""
 _DELETE_COMMANDS: Final = frozenset({"DEL", "KV.DEL", "GETDEL"})
 _ELEMENT_REMOVALS: Final = frozenset({"HDEL", "SREM", "ZREM"})
-_PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
-"""Commands that write a plain value. COPY and RENAME are included, because they write a string with an ordinary put."""
+_PUTS: Final = frozenset({"SET", "KV.PUT", "COPY"})
+"""Commands that write a plain value. COPY is included, because it writes a string with an ordinary put."""
 _REPLACEMENTS: Final = _PUTS | {"DEL", "KV.DEL", "PEXPIREAT", "HSET", "ZADD"}
 """Commands that replace a value or an element. PEXPIREAT is included, because it deletes the key if its time has
 passed.
@@ -225,10 +225,9 @@ def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
 
 def _split_into_two_rounds(put: Operation) -> tuple[Operation, Operation]:
     name, source, target, *_ = put.commands[0]
-    # The first round of a RENAME only copies the value. The added GET fails on a collection, as it should: only the put
-    # of a string has a second round.
+    # The added GET fails on a collection, as it should: only the put of a string has a second round.
     copy = (("COPY", source, target, "REPLACE"), ("GET", source))
-    first = replace(put, commands=copy if name in ("COPY", "RENAME") else put.commands, any_reply=True, name=object())
+    first = replace(put, commands=copy if name == "COPY" else put.commands, any_reply=True, name=object())
     return first, replace(put, follows=first)
 
 
@@ -624,8 +623,6 @@ class _Search:
             had_conditions="none" in operation.conflicts,
             ttls_ms=operation.ttls_ms,
             alone=alone and operation.round not in self._rounds_with_contexts,
-            unfinished=not operation.known,
-            is_transaction=operation.uses_consensus,
             inherits=bool(self._inherits_ttl_mask >> number & 1),
             binds_lifetime="none" not in operation.conflicts,
             is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_expiry,

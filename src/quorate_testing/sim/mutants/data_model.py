@@ -22,7 +22,6 @@ from quorate.node.available.merging import operation as element_operation
 from quorate.node.available.merging import path as merging_path
 from quorate.node.available.merging import pending_write
 from quorate.node.available.merging.operation import ElementOperation
-from quorate.node.available.moved_copies import MovedCopy
 from quorate.node.available.plain import path as plain_path
 from quorate.node.available.plain import put as plain_put
 from quorate.node.available.retries import repeats
@@ -241,21 +240,6 @@ def a_register_has_two_quorums(patches: Patches) -> None:
 )
 def registers_have_no_copies(patches: Patches) -> None:
     patches.replace(regions.RegionalLists, "copy_regions", lambda self, n, bits: [])
-
-
-@_mixed_workload_mutant(
-    "A move waits only for the first region before it removes its source.",
-    *("string", "lww", "rename", "regions", "lost region"),
-)
-def a_move_waits_only_for_the_first_region(patches: Patches) -> None:
-    def awaited(self: Any) -> Any:
-        return {
-            region: write_replicas
-            for region, write_replicas in genuine(self).items()
-            if region == self._node.view.regions[0]
-        }
-
-    genuine = patches.replace(MovedCopy, "awaited", awaited)
 
 
 @_mixed_workload_mutant(

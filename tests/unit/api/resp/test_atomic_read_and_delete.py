@@ -92,37 +92,6 @@ def test_a_node_that_reaches_no_replica_accepts_additions_but_not_removals() -> 
     assert client.call("INCR", "b:k") == 9
 
 
-@pytest.mark.extended
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize(
-    ("addition", "read"),
-    [
-        ("INCR b:k", "GET b:new"),
-        ("HINCRBY b:k f 1", "HGET b:new f"),
-        ("ZINCRBY b:k 1 m", "ZSCORE b:new m"),
-        ("SADD b:k {}", "SCARD b:new"),
-    ],
-)
-def test_repeated_renames_of_a_key_neither_lose_nor_duplicate_concurrent_additions(
-    addition: str, read: str, conflicts: str
-) -> None:
-    cluster, [collector, *adding] = clients_of_one_node(4)
-    cluster.call(lambda reply: cluster.nodes[1].admin.set_bucket(b"b", {"conflicts": conflicts}, reply))
-    adding[0].call(*addition.format("first").split())
-    collected = 0
-    for number in range(20):
-        collector.send(("RENAME", "b:k", "b:new"))
-        for index, client in enumerate(3 * adding):
-            client.call(*addition.format(f"{number}-{index}").split())
-        assert collector.reply() == b"OK"
-        collected += int(float(collector.call(*read.split())))
-    assert collector.call("RENAME", "b:k", "b:new") == b"OK"
-    assert collected + int(float(collector.call(*read.split()))) == 181
-    assert collector.call("EXISTS", "b:k") == 0
-    assert_equal_copies(cluster)
-
-
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("value", ["0", None])
 @pytest.mark.parametrize("gap_ms", range(6))

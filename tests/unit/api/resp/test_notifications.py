@@ -33,11 +33,11 @@ def subscribe_to_events(cluster: RedisServers, classes: str = "EA") -> Client:
 def test_keyspace_events_of_writes_through_other_nodes_arrive_in_order(conflicts: Any) -> None:
     cluster = RedisServers(conflicts)
     listener, writer = subscribe_to_events(cluster), cluster.client(1)
-    for line in ("SET a:k 1 EX 100", "INCR n", "HSET h f 1", "HDEL h f", "KV.PUT p 1", "RENAME p q", "DEL q absent"):
+    for line in ("SET a:k 1 EX 100", "INCR n", "HSET h f 1", "HDEL h f", "KV.PUT p 1", "COPY p q", "DEL q absent"):
         writer.call(line)
     assert listener.events() == [
         *("set a:k", "expire a:k", "incrby n", "hset h", "hdel h", "del h"),
-        *("set p", "rename_from p", "rename_to q", "del q"),
+        *("set p", "copy_to q", "del q"),
     ]
 
 

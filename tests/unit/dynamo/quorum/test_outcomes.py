@@ -232,20 +232,6 @@ def test_a_removal_in_a_region_without_live_replicas_is_refused_or_forwarded(rem
     assert [execute(cluster, node, "EXISTS b:k") for node in (1, 2)] == [int(refused)] * 2
 
 
-@pytest.mark.parametrize(
-    ("write", "move"), [("SET b:{k}a v", "RENAME b:{k}a b:{k}b"), ("SADD b:{k}a m", "SMOVE b:{k}a b:{k}b m")]
-)
-def test_a_half_completed_move_has_an_unknown_outcome(write: str, move: str) -> None:
-    cluster = outcome_cluster(5, "siblings")
-    replicas, (fallback, _) = cluster.preference_list(b"{k}a")
-    stop_nodes(cluster, *replicas)
-    execute(cluster, fallback, write)
-    reply = str(execute(cluster, fallback, move))
-    resume_nodes(cluster, *replicas)
-    assert execute(cluster, fallback, "EXISTS b:{k}a") == 1
-    assert reply.startswith("UNKNOWN" if execute(cluster, fallback, "EXISTS b:{k}b") else "UNAVAILABLE")
-
-
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize(

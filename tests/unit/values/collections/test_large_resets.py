@@ -30,7 +30,7 @@ def with_counters_of_the_second_replica() -> MembershipCluster:
 
 
 @pytest.mark.extended
-def test_a_hash_with_many_counters_from_another_node_can_be_given_a_ttl_and_renamed() -> None:
+def test_a_hash_with_many_counters_from_another_node_can_be_given_a_ttl_copied_and_deleted() -> None:
     cluster = with_counters_of_the_second_replica()
-    lines = ("EXPIRE b:k 100", "RENAME b:k b:new", "HLEN b:new", "EXISTS b:k")
-    assert [execute(cluster, cluster.replicas[0], line) for line in lines] == [1, b"OK", len(FIELDS), 0]
+    lines = ("EXPIRE b:k 100", "COPY b:k b:new", "DEL b:k", "HLEN b:new", "EXISTS b:k")
+    assert [execute(cluster, cluster.replicas[0], line) for line in lines] == [1, 1, 1, len(FIELDS), 0]

@@ -28,7 +28,6 @@ RESET_COMMANDS = [
     "SET text",
     "KV.DEL OP one",
     "KV.DEL CTX",
-    "RENAME b:new",
     "ZREMRANGEBYRANK 0 -1",
     "PEXPIRE 500",
 ]
@@ -65,9 +64,7 @@ def test_increments_on_the_other_side_of_a_partition_do_not_revive_reset_counts(
 
 @pytest.mark.sample(1)
 @pytest.mark.sources
-@pytest.mark.parametrize(
-    "line", [line for line in RESET_COMMANDS if line.split()[0] not in ("RENAME", "ZREMRANGEBYRANK")]
-)
+@pytest.mark.parametrize("line", [line for line in RESET_COMMANDS if line.split()[0] != "ZREMRANGEBYRANK"])
 def test_resetting_and_rewriting_many_counters_reads_few_pages_per_loop_turn(line: str, pages_per_turn: PageCounter):
     cluster, first, _ = cluster_with_leaderboard(3)
     if line.endswith("CTX"):

@@ -11,11 +11,12 @@ from quorate.api.resp.bucket_refusals import ERROR_PREFIXES_BY_MEDIA_TYPE
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import BULK_ARGUMENTS_MAX, READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_database_number, parse_int64, parse_options, sort_clauses
-from quorate.api.resp.traits import for_target
+from quorate.api.resp.traits import for_target, if_keys_differ
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.events import RENAMES, stores, writes
 from quorate.data.keys import CONDITIONS_NEED, Key
+from quorate.data.moves import RENAME_NEEDS
 from quorate.data.session import Operation
 from quorate.data.transactions.overwrites import Step, delete_step
 from quorate.data.ttls import BUCKET
@@ -260,7 +261,17 @@ COMMANDS = [
         example="ENCODING $s",
     ),
     on_keys(
-        "rename", rename, 3, 3, "Give a value another key", WRITE, _GROUP, (1, 2, 1), events=RENAMES, example="$h $to"
+        "rename",
+        rename,
+        3,
+        3,
+        "Give a value another key",
+        WRITE,
+        _GROUP,
+        (1, 2, 1),
+        consensus=if_keys_differ(RENAME_NEEDS),
+        events=RENAMES,
+        example="$h $to",
     ),
     on_keys(
         "renamenx",
@@ -271,7 +282,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         (1, 2, 1),
-        consensus=for_target(CONDITIONS_NEED),
+        consensus=CONDITIONS_NEED,
         events=RENAMES,
         example="$h $to",
     ),

@@ -18,8 +18,9 @@ from quorate.api.resp.commands.collections import (
     scan_command,
 )
 from quorate.api.resp.traffic.pipeline import ADDS_MEMBERS, REMOVES_MEMBERS
-from quorate.api.resp.traits import Pops
+from quorate.api.resp.traits import Pops, if_keys_differ
 from quorate.data.events import removes, stores, writes
+from quorate.data.moves import SMOVE_NEEDS
 from quorate.data.session import Operation
 from quorate.data.types import algebra, elements, sets
 from quorate.data.types.algebra import Operator
@@ -122,7 +123,18 @@ COMMANDS = [
         events=removes("s", b"spop"),
         example="$set",
     ),
-    on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1), example="$set $to m"),
+    on_keys(
+        "smove",
+        smove,
+        4,
+        4,
+        "Move a member to another set",
+        WRITE,
+        _GROUP,
+        (1, 2, 1),
+        consensus=if_keys_differ(SMOVE_NEEDS),
+        example="$set $to m",
+    ),
     on_key("sscan", scan_command(SET), 3, _ANY_COUNT, "A page of a set's members", READ, _GROUP),
     on_keys(
         "sinter",

@@ -33,7 +33,7 @@ class OrderlyStop(Component):
     def __init__(
         self, node: NodeContext, introductions: Introductions, forwards: ForwardResults, has_moves: Callable[[], bool]
     ) -> None:
-        """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""
+        """`has_moves()` returns whether a command still holds a lock on this node."""
         super().__init__(node)
         self._has_running_moves = has_moves
         self._introductions = introductions

@@ -1,4 +1,4 @@
-"""Mutual exclusion for the commands that cannot merge in an always-writable bucket: pops, GETDEL, moves and edits.
+"""Mutual exclusion for the commands that cannot merge in an always-writable bucket: pops, GETDEL and edits.
 
 Such a command holds a *quorum lease* on its key, which a majority of the replicas grant. A command that removes data
 and returns it to a client is a *take*. The invariants:

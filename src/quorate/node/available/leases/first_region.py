@@ -53,9 +53,7 @@ LEASE_LINGER_MS: Final = 20
 can then retry without acquiring the lease again.
 """
 
-_QUEUE_FULL_FAILURE: Final = Failure(
-    "overloaded", "too many pops or moves are waiting for this key; try again later", [], 100
-)
+_QUEUE_FULL_FAILURE: Final = Failure("overloaded", "too many pops are waiting for this key; try again later", [], 100)
 
 
 def _distant_replica_sets(placement: Placement) -> list[tuple[int, ...]]:

@@ -1,24 +1,17 @@
-"""Locks the keys of a move (RENAME, SMOVE) at their coordinators, in buckets that have no transactions.
+"""Locks an always-writable key at its coordinator, across several requests of one command.
 
-A move locks both keys, copies the value, removes what it has read, and releases the locks. Other moves of these keys
-wait until then. Two kinds of write to the source key wait too: those that return the value (GETSET, SPOP), and those
-that the copy would miss (APPEND, or EXPIRE of a collection). All other writes continue. A lock also holds a lease on
-its key (`replica.lease_table`), which excludes other coordinators and changes of a string's TTL.
+The *source* lock serves a node that completes a pop or GETDEL in doubt (`node.available.leases.in_doubt`). Two kinds of
+write wait for it: those that return the value (GETSET, SPOP), and those that build on it (APPEND, or EXPIRE of a
+collection). All other writes continue. It is granted only with a majority's lease on the key (`replica.lease_table`),
+which excludes other coordinators. The reply has the vector clock of a record that includes all earlier pops.
 
-The source key is locked only if its lease is granted. The reply to the lock request has the vector clock of a record
-that includes all earlier pops and moves. The move must read a record that is at least that new.
+The *target* lock serves a command such as SUNIONSTORE whose destination is also a source (`data.target_locks`). Its
+write carries the lock's token, and is refused if the lock has expired. The lock cannot expire while that write runs.
 
-A command such as SUNIONSTORE, if its destination is also a source, locks that key as a move's target
-(`data.types.in_place`). Its write carries the lock's token, and is refused if the lock has expired. The lock cannot
-expire while that write runs.
+During a rolling upgrade, nodes of 0.17.0 also take both locks for a *move*: RENAME or SMOVE of always-writable keys.
 
-Locks exist only in memory. Losing a lock can duplicate a value, but never loses one.
-
-A request that has to wait is retried by the node that sent it. If the coordinator queued the request instead, the
-coordinator would seem slow, and other nodes would choose another one.
-
-Without locks, a move that finds its source gone would have to undo its copy. But two moves could each undo the other's,
-and lose the value.
+Locks exist only in memory. A request that has to wait is retried by the node that sent it. If the coordinator queued
+the request instead, the coordinator would seem slow, and other nodes would choose another one.
 """
 
 from __future__ import annotations
@@ -79,7 +72,7 @@ LOCKS_MAX: Final = 10_000
 ASK_AGAIN_MS: Final = 5
 
 _LOCK_BUSY_FAILURE: Final = Failure(
-    "overloaded", "another client is moving this key, or too many moves are in progress; try again", [], 10
+    "overloaded", "another command has locked this key, or too many keys are locked; try again", [], 10
 )
 _LOCK_EXPIRED_FAILURE: Final = Failure("caller", LOCK_EXPIRED_ERROR, code=Code.LOCK_EXPIRED)
 _MUST_WAIT_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
@@ -176,7 +169,7 @@ class _MoveLock:
 
 
 class MoveLocks:
-    """The locks that moves such as RENAME hold on the keys that this node coordinates."""
+    """The locks on the keys that this node coordinates."""
 
     def __init__(self, first_region: FirstRegion) -> None:
         self._first_region = first_region

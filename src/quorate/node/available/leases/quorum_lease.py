@@ -1,6 +1,6 @@
 """A timed lock on a key, granted by a majority of its replicas. `QuorumLease` holds it, and `Grantor` grants it.
 
-APPEND, RENAME, TTL changes and *takes* (pops, GETDEL) all use this lease; `replica.lease_table` explains its
+APPEND, TTL changes and *takes* (pops, GETDEL) all use this lease; `replica.lease_table` explains its
 guarantees. A take is *in doubt* if it may have removed data that its client has not received (`values.crdt.takes`).
 
 Each grant includes the digest of that replica's record. If the digests agree, the holder needs no read, so a lease
@@ -223,7 +223,7 @@ class QuorumLease:
         self.is_in_doubt = False
         """True while a pop or GETDEL under this lease may have removed data that its client has not received."""
         self.is_target = False
-        """True if the lease is for the destination key of a command such as RENAME (`Grant.is_target`)."""
+        """True if the lease is for the destination key of a command such as SUNIONSTORE (`Grant.is_target`)."""
         self._key = key
         self._mode = mode
         self._replica_sets_of = replicas

@@ -80,8 +80,6 @@ class Quotas:
         self._stalls: dict[SizeLimit, StallWatch] = {}
         self.interval_ms = _POLL_MS
         """The present time between polls."""
-        self._moves: Counter[tuple[bytes, bytes, bytes]] = Counter()
-        """The limit, target bucket and target key of each running move within a limit."""
         self._evicted_bytes: Counter[bytes] = Counter()
         """What this node has evicted for each limit since the latest poll began, which may have missed it."""
         self._waiting_writes: list[Callable[[], None]] = []
@@ -113,21 +111,13 @@ class Quotas:
 
     def reached_limits(self, bucket: bytes, key: bytes) -> list[bytes]:
         name = bucket_name(bucket)
-        found = [one for one in limit_names(name) if one in self.full and (one, name, key) not in self._moves]
+        found = [one for one in limit_names(name) if one in self.full]
         return found if found and self._is_current() and not is_table_bookkeeping(name, key) else []
 
     def refusal(self, bucket: bytes, key: bytes) -> Failure | None:
         """The failure for a write that would grow the key."""
         reached = self.reached_limits(bucket, key)
         return self.full[reached[0]] if reached else None
-
-    def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> Callable[[], None]:
-        def end() -> None:
-            self._moves -= exempt
-
-        exempt = Counter([(one, *target) for one in limit_names(source[0])])
-        self._moves.update(exempt)
-        return end
 
     def _is_current(self) -> bool:
         return self._ports.clock.monotonic_ms() < self._valid_until_ms

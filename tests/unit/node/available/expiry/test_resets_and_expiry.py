@@ -22,7 +22,6 @@ pytestmark = pytest.mark.cheap_cases
     [
         ("GETSET b:k 100", b"101"),
         ("GETDEL b:k", b"1"),
-        ("RENAME b:k b:{k}", b"1"),
         ("KV.PUT b:k 100 TYPE application/json", b"101"),
         ("KV.PUT b:k 100 CTX {context}", b"101"),
         ("KV.DEL b:k CTX {context}", b"1"),
@@ -139,7 +138,9 @@ def test_a_coordinator_that_has_missed_writes_gives_the_same_reply_as_an_up_to_d
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-@pytest.mark.parametrize("edit", ["INCR b:k", "APPEND b:k 0", "SET b:k 2 KEEPTTL", "COPY b:k b:c; RENAME b:c b:k"])
+@pytest.mark.parametrize(
+    "edit", ["INCR b:k", "APPEND b:k 0", "SET b:k 2 KEEPTTL", "COPY b:k b:c; COPY b:c b:k REPLACE"]
+)
 def test_editing_an_old_permanent_string_does_not_apply_the_bucket_ttl(conflicts: str, edit: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     node = cluster.first

@@ -164,23 +164,6 @@ def test_racing_pops_and_range_removals_lose_and_duplicate_nothing_on_a_healthy_
             assert cluster.call(cluster.first, "ZSCORE b:{k} a") == b"9"
 
 
-@pytest.mark.extended
-@pytest.mark.sample(1)
-@pytest.mark.parametrize(("creation", "other"), [("SET b:{k} 1", "APPEND b:{k} 2"), ("INCR b:{k}", "EXPIRE b:{k} 100")])
-def test_a_rename_that_races_with_an_append_or_ttl_change_loses_and_duplicates_nothing(
-    creation: str, other: str
-) -> None:
-    cluster = tagged_cluster()
-    for delay_ms in range(0, 20, 2):
-        cluster.call(cluster.first, creation)
-        _, reply = race(cluster, (0, cluster.second, "RENAME b:{k} b:{k}to"), (delay_ms, cluster.first, other))
-        values = cluster.call(cluster.first, "MGET b:{k}to b:{k}")
-        if "APPEND" in other:
-            assert values == ([b"12", None] if reply == 2 else [b"1", b"2"])
-        else:
-            assert (cluster.call(cluster.first, "TTL b:{k}to") > 0) == bool(reply)
-
-
 def test_an_edit_is_refused_if_the_old_value_cannot_be_read() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SET b:{k} a EX 500")
@@ -221,10 +204,8 @@ def test_a_pop_on_an_expired_key_keeps_a_value_persisted_across_a_partition(conf
         ("SET @ a EX 2", "GETDEL @", "GET @"): b"a",
         (counter, "GETDEL @", "GET @"): b"50",
         (counter, "INCR @; GETDEL @", "GET @"): b"50",
-        (counter, "INCR @; RENAME @ @x", "GET @"): b"50",
         (counter, "INCR @; GETDEL @; INCRBY @ 7; GETDEL @; GETDEL @", "GET @"): b"50",
         (f"SET @ 100; {counter}", "INCR @; GETDEL @", "GET @"): b"150",
-        (f"SET @ 100; {counter}", "INCR @; RENAME @ @x", "GET @"): b"150",
         ("HSET @ f v; EXPIRE @ 2", "GETDEL @", "HGET @ f"): b"v",
         (f"SADD @ {members}; EXPIRE @ 2", "INCR @; GETDEL @", "SCARD @"): 2_000,
     }

@@ -84,22 +84,18 @@ def test_a_pop_learns_its_outcome_regardless_of_when_a_fault_begins(
         ("SADD @ job", "SPOP @", "PING", [b"job"]),
         ("SADD @ job", "SPOP @", "SPOP @", []),
         ("SADD @ job", "SPOP @", "SREM @ job", []),
-        ("SADD @ job", "SPOP @", "SMOVE @ @to job", []),
-        ("SADD @ job", "SPOP @", "RENAME @ @to", []),
-        ("SADD @ job", "SPOP @", "SADD @ other; SMOVE @ @to other", [b"job"]),
+        ("SADD @ job", "SPOP @", "SADD @ other; SREM @ other", [b"job"]),
         ("SADD @ job", "SPOP @", "DEL @; SADD @ job; SPOP @", [b"job"]),
         ("ZADD @ 1 a 2 b", "ZPOPMIN @", "ZPOPMAX @", [b"a", b"1"]),
         ("ZADD @ 1 a 2 b", "ZPOPMIN @", "ZPOPMIN @", [b"b", b"2"]),
         ("ZADD @ 1 a 2 b", "ZPOPMIN @ 2", "ZPOPMIN @", [b"b", b"2"]),
         ("ZINCRBY @ 1 a", "ZPOPMIN @", "ZINCRBY @ 2 a; ZPOPMIN @", []),
         ("SET @ job", "GETDEL @", "GETDEL @", []),
-        ("SET @ job", "GETDEL @", "RENAME @ @to", []),
         ("SET @ job", "GETDEL @", "GETSET @ next", [b"next"]),
         ("SET @ job", "GETDEL @", "APPEND @ s", [b"jobs"]),
         ("SET @ job", "GETDEL @", "SET @ next; GETDEL @", [b"job"]),
         ("INCRBY @ 5", "GETDEL @", "INCR @", [b"5"]),
         ("SET @ 100; INCRBY @ 5", "GETDEL @", "INCR @; GETDEL @", []),
-        ("SET @ 100; INCRBY @ 5", "GETDEL @", "RENAME @ @to", []),
     ],
 )
 def test_a_pop_with_an_unknown_outcome_returns_only_data_that_no_other_client_has_popped(
@@ -238,7 +234,7 @@ def test_completion_records_are_written_only_for_a_while_after_a_pop_with_an_unk
 
     def leaves_completion_records() -> bool:
         cluster.sent.clear()
-        cluster.call(cluster.second, on_key("SADD @ a b; SPOP @; SREM @ a b; SET @ v; APPEND @ w; RENAME @ @to"))
+        cluster.call(cluster.second, on_key("SADD @ a b; SPOP @; SREM @ a b; SET @ v; APPEND @ w; GETDEL @"))
         return any(isinstance(message, CompletionsWrite) for _, _, message in cluster.sent)
 
     def stored() -> int:

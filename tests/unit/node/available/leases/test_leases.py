@@ -116,7 +116,6 @@ def test_no_append_is_lost_while_the_first_replica_leaves(cluster: RedisCluster)
         ("ZADD b:{k} 1 a", "ZADD b:{k} NX 2 b", 1),
         ("SET b:{k} a", "GETDEL b:{k}", b"a"),
         ("SET b:{k} a", "GETSET b:{k} b", b"a"),
-        ("SET b:{k} a", "RENAME b:{k} b:{k}to", b"OK"),
     ],
 )
 def test_pops_at_two_coordinators_return_a_value_once(
@@ -126,15 +125,6 @@ def test_pops_at_two_coordinators_return_a_value_once(
     for delay_ms in range(4):
         cluster.call(cluster.first, f"DEL b:{{k}}; {creation}")
         assert race(cluster, (0, cluster.first, take), (delay_ms, cluster.second, take)).count(value) == 1
-
-
-@pytest.mark.extended
-def test_a_rename_and_a_getdel_at_different_coordinators_never_both_get_the_value(cluster: RedisCluster) -> None:
-    cut_between_coordinators(cluster)
-    for delay_ms in range(0, 16, 2):
-        cluster.call(cluster.first, "DEL b:{k}to; SET b:{k} a")
-        _, taken = race(cluster, (2, cluster.first, "RENAME b:{k} b:{k}to"), (delay_ms, cluster.second, "GETDEL b:{k}"))
-        assert {taken, cluster.call(cluster.first, "GET b:{k}to")} == {b"a", None}
 
 
 @pytest.mark.sample(1)
@@ -205,35 +195,6 @@ def test_the_minority_side_of_a_partition_refuses_string_edits_and_accepts_merge
     assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("change", "changed", "ttl_s"), [("EXPIRE @ 100", 1, 100), ("PERSIST @", 1, -1), ("GETEX @ EX 100", b"a", 100)]
-)
-def test_a_rename_keeps_a_concurrent_ttl_change_that_was_acknowledged(
-    cluster: RedisCluster, change: str, changed: Any, ttl_s: int
-) -> None:
-    seen = set()
-    for node in (cluster.first, cluster.second, cluster.fallback):
-        for delay_ms in range(0, 26, 2):
-            cluster.call(cluster.first, "SET b:{k} a EX 500")
-            move = (4, cluster.second, "RENAME b:{k} b:{k}to")
-            moved, reply = race(cluster, move, (delay_ms, node, change.replace("@", "b:{k}")))
-            assert moved == b"OK" and reply in (changed, 0, None)
-            assert cluster.call(cluster.first, "TTL b:{k}to") == (ttl_s if reply else 500)
-            seen.add(bool(reply))
-    assert seen == {False, True}
-
-
-@pytest.mark.parametrize("creation", ["HSET b:{k} f v", "INCR b:{k}"])
-def test_a_rename_waits_for_a_ttl_change_at_another_coordinator(cluster: RedisCluster, creation: str) -> None:
-    cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
-    cut_between_coordinators(cluster)
-    let_go = hold_back(cluster, cluster.second, Write)
-    cluster.world.at(50, let_go)
-    replies = race(cluster, (0, cluster.second, "EXPIRE b:{k} 100"), (20, cluster.first, "RENAME b:{k} b:{k}to"))
-    assert (replies, cluster.call(cluster.first, "TTL b:{k}to")) == ([1, b"OK"], 100)
-
-
 def test_a_single_node_grants_leases_right_after_a_restart() -> None:
     cluster = MembershipCluster(1)
     cluster.kill(1)
@@ -266,7 +227,7 @@ def test_a_coordinator_that_stops_cleanly_finishes_every_step_of_a_lone_write(cl
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("event", ["stops", "returns"])
-def test_a_rename_succeeds_while_its_coordinator_changes(cluster: RedisCluster, event: str) -> None:
+def test_a_store_in_place_succeeds_while_its_coordinator_changes(cluster: RedisCluster, event: str) -> None:
     first = cluster.first
 
     def stop() -> None:
@@ -274,11 +235,11 @@ def test_a_rename_succeeds_while_its_coordinator_changes(cluster: RedisCluster, 
 
     for node in (cluster.second, cluster.fallback):
         for delay_ms in range(8, 28, 3):
-            cluster.call(node, "SET b:{k} a; wait 10")
+            cluster.call(node, "SADD b:{k} a; SADD b:{k}more b; wait 10")
             if event == "returns":
                 cluster.kill(first)
             cluster.world.at(delay_ms, stop if event == "stops" else lambda: cluster.join(first))
-            assert race(cluster, (10, node, "RENAME b:{k} b:{k}to")) == [b"OK"]
+            assert race(cluster, (10, node, "SUNIONSTORE b:{k} b:{k} b:{k}more")) == [2]
             if event == "stops":
                 assert not cluster.ports[first].alive
                 cluster.join(first)
@@ -291,17 +252,6 @@ def stored_in_one_of_two_regions() -> RedisCluster:
     node = cluster.nodes[1]
     cluster.first = node.router.place(node.view.bucket(b"b"), b"b", b"{k}")[1].read_replicas[0]
     return cluster
-
-
-@pytest.mark.extended
-def test_a_rename_keeps_a_concurrent_ttl_change_from_another_region() -> None:
-    cluster, seen = stored_in_one_of_two_regions(), set()
-    for delay_ms in range(0, 26, 2):
-        cluster.call(1, "SET b:{k} a EX 500")
-        moved, reply = race(cluster, (4, 1, "RENAME b:{k} b:{k}to"), (delay_ms, 2, "EXPIRE b:{k} 100"))
-        assert (moved, cluster.call(1, "TTL b:{k}to")) == (b"OK", 100 if reply else 500)
-        seen.add(reply)
-    assert seen == {0, 1}
 
 
 @pytest.mark.extended
@@ -322,13 +272,6 @@ def test_an_unanswered_forwarded_ttl_change_has_an_unknown_outcome() -> None:
     cluster.muted.add(cluster.first)
     assert str(cluster.call(2, "EXPIRE b:{k} 100")).startswith("UNKNOWN")
     assert cluster.call(2, "EXPIRE b:{k} 100") == 1
-
-
-def test_continuous_ttl_changes_do_not_starve_a_rename(cluster: RedisCluster) -> None:
-    cluster.call(cluster.first, "SET b:{k} a")
-    changes = [(at_ms, 1 + at_ms % 4, "EXPIRE b:{k} 100") for at_ms in range(60)]
-    *replies, moved = race(cluster, *changes, (5, cluster.second, "RENAME b:{k} b:{k}to"))
-    assert (moved, replies[0], replies[-1]) == (b"OK", 1, 0)
 
 
 def test_a_replica_grants_competing_leases_one_at_a_time_and_the_oldest_first() -> None:

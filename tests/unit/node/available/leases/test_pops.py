@@ -29,8 +29,6 @@ POP_CASES = [
     ("ZADD @ 1 a", "ZMPOP 1 @ MAX", [b"b:{k}", [[b"a", b"1"]]]),
     ("SET @ a", "GETDEL @", b"a"),
     ("INCRBY @ 5", "GETDEL @", b"5"),
-    ("SET @ a", "RENAME @ @to", b"OK"),
-    ("SADD @ a", "SMOVE @ @to a", 1),
 ]
 
 
@@ -60,17 +58,16 @@ def test_a_refused_pop_gives_advice_and_blocks_no_other_write() -> None:
     assert is_refused(refused) and is_refused(drain) and [added, *others] == [6, b"OK", b"2", 1]
 
 
-@pytest.mark.parametrize("take", ["GETDEL @", "RENAME @ @other"])
-def test_a_rename_is_acknowledged_only_once_a_majority_has_stored_it_even_with_w_1(take: str) -> None:
+def test_a_getdel_is_acknowledged_only_once_a_majority_has_stored_it_even_with_w_1() -> None:
     cluster = tagged_cluster("r=1 w=1")
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, Write)
-    move = send(cluster, cluster.first, on_key("RENAME @ @to"))
+    taker = send(cluster, cluster.first, on_key("GETDEL @"))
     cluster.world.run(100)
-    assert move.replies() == []
+    assert taker.replies() == []
     let_go()
     cluster.part(cluster.first)
-    assert move.replies() == [b"OK"] and cluster.call(cluster.second, on_key(take)) not in (b"a", b"OK")
+    assert taker.replies() == [b"a"] and cluster.call(cluster.second, on_key("GETDEL @")) != b"a"
 
 
 @pytest.mark.slow
@@ -212,13 +209,12 @@ def test_an_unreachable_region_that_orders_pops_must_be_declared_stopped_to_leav
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize("take", ["RENAME @ @to", "GETDEL @"])
-def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts: str, take: str) -> None:
-    """The increment comes between the steps of the move, or in the same write as GETDEL."""
+def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts: str) -> None:
+    """The increment comes in the same write as GETDEL."""
     cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     outcomes = set()
     for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
-        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.call(cluster.first, on_key("DEL @; wait 10; PING"))
         cluster.muted.add(cluster.second)
         cluster.call(cluster.first, on_key("INCRBY @ 5; wait 5; PING"))
         cluster.muted.clear()
@@ -227,13 +223,13 @@ def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts
         cluster.world.run(delay_ms)
         cluster.nodes[cluster.first].storage.arrivals.raced.clear()  # Otherwise the increments would wait for the put.
         send(cluster, cluster.first, on_key("INCRBY @ 0"))
-        origin_node = send(cluster, cluster.first, on_key(take))
+        origin_node = send(cluster, cluster.first, on_key("GETDEL @"))
         cluster.world.run(later_ms)
         send(cluster, cluster.first, on_key("INCR @"))
         cluster.world.run(500)
         del cluster.delay_ms[cluster.second]
-        moved, left = [cluster.call(cluster.first, on_key(f"GET {key}")) for key in ("@to", "@")]
-        outcomes.add((int(moved if "@to" in take else origin_node.replies()[0]) >= 100, int(left or 0)))
+        left = cluster.call(cluster.first, on_key("GET @"))
+        outcomes.add((int(origin_node.replies()[0]) >= 100, int(left or 0)))
     assert (True, 1) in outcomes and not any(was_taken and left >= 100 for was_taken, left in outcomes), outcomes
 
 
@@ -241,13 +237,13 @@ def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SET @ old"])
-@pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "RENAME @ @to", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
+@pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
 def test_a_two_round_put_does_not_bring_back_a_popped_value(conflicts: str, missed: str, take: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     first, _, then = take.partition("; ")
     outcomes = set()
     for delay_ms in range(33, 130, 6):
-        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
+        cluster.call(cluster.first, on_key("DEL @; wait 10; PING"))
         cluster.muted.add(cluster.second)
         cluster.call(cluster.first, on_key(f"{missed}; wait 5; PING"))
         cluster.muted.clear()
@@ -258,47 +254,14 @@ def test_a_two_round_put_does_not_bring_back_a_popped_value(conflicts: str, miss
         cluster.call(cluster.first, on_key(then or "PING"))
         cluster.world.run(500)
         del cluster.delay_ms[cluster.second]
-        moved, left = [cluster.call(cluster.first, on_key(f"KV.GET {key}"))[1] for key in ("@to", "@")]
-        was_taken = bool({taken, *[row[0] for row in moved]} & {b"100", b"105"})
+        left = cluster.call(cluster.first, on_key("KV.GET @"))[1]
+        was_taken = taken in (b"100", b"105")
         is_left = any(row[0].startswith(b"10") for row in left)
         assert not (was_taken and is_left), (delay_ms, taken, left)
         may_be_replaced = "7" in take or (conflicts, missed) == ("lww", "SET @ old")  # The put's clock is behind.
         assert put.replies() == [b"OK"] and (was_taken or is_left or may_be_replaced), delay_ms
         outcomes.add(was_taken)
     assert True in outcomes and cluster.counter("puts_in_two_rounds")
-
-
-@pytest.mark.extended
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize(("third", "wanted"), [("SET @ new", [b"new"]), ("DEL @", []), ("SUNIONSTORE @ @set", [])])
-def test_a_renamed_value_does_not_return_to_its_source_key_after_a_concurrent_overwrite(
-    conflicts: str, third: str, wanted: list[bytes]
-) -> None:
-    """The third write comes between the steps of the move, which then has nothing to remove."""
-    cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
-    cluster.call(cluster.first, on_key("SADD @set a"))
-    outcomes = []
-    for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
-        cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
-        cluster.muted.add(cluster.second)
-        cluster.call(cluster.first, on_key("SET @ old; wait 5; PING"))
-        cluster.muted.clear()
-        cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
-        send(cluster, cluster.second, on_key("SET @ 100"))
-        cluster.world.run(delay_ms)
-        send(cluster, cluster.first, on_key("RENAME @ @to"))
-        cluster.world.run(later_ms)
-        send(cluster, cluster.first, on_key(third))
-        cluster.world.run(500)
-        del cluster.delay_ms[cluster.second]
-        cluster.call(cluster.first, on_key("SREM @ a"))  # A set would hide the value.
-        moved, left = [
-            [row[0] for row in cluster.call(cluster.first, on_key(f"KV.GET {key}"))[1]] for key in ("@to", "@")
-        ]
-        outcomes.append((b"100" in moved, left))
-    assert all(left == wanted for was_moved, left in outcomes if was_moved), outcomes
-    assert cluster.counter("puts_in_two_rounds")
 
 
 @pytest.mark.extended
@@ -311,5 +274,5 @@ def test_a_key_can_hold_a_collection_of_any_size_after_getdel(conflicts: str, si
     cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))
     assert cluster.call(cluster.first, on_key("SUNIONSTORE @ @set")) == size
     assert cluster.call(cluster.second, on_key("SADD @ more; SCARD @")) == size + 1
-    assert cluster.call(cluster.second, on_key("RENAME @ @to; EXISTS @")) == 0
+    assert cluster.call(cluster.second, on_key("COPY @ @to; DEL @; EXISTS @")) == 0
     assert cluster.call(cluster.first, on_key("SCARD @to")) == size + 1

@@ -193,10 +193,10 @@ def test_a_counter_reset_is_refused_and_changes_nothing_if_the_key_has_too_many_
     increment_scores(cluster, second, range(40), 5)
     cluster.world.run(50)
     redis, before = client(cluster, first), cluster.bodies(b"k")
-    for line in ("DEL", "SET v", "KV.DEL OP two", "EXPIRE 100", "RENAME b:new"):
+    for line in ("DEL", "SET v", "KV.DEL OP two", "EXPIRE 100"):
         name, *words = line.split()
         assert str(redis.call(name, "b:k", *words)).startswith("ERR this key keeps"), line
-    assert (cluster.bodies(b"k"), redis.call("EXISTS", "b:new")) == (before, 0)
+    assert cluster.bodies(b"k") == before
     assert run_command(cluster, first, "ZREMRANGEBYRANK 0 19") == 20 and most_reset_markers(cluster) <= 3
     cluster.wait(0.5)
     assert run_command(cluster, first, "DEL") == 1

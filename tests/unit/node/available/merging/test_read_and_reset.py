@@ -48,15 +48,14 @@ def test_counter_resets_in_different_regions_return_each_increment_once(conflict
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("rival", ["GETDEL @", "RENAME @ @to"])
 @pytest.mark.parametrize(("drainer", "other"), [(1, 2), (2, 1), (2, 3), (3, 2)])
-def test_getset_and_a_competing_command_never_return_the_same_increment(rival: str, drainer: int, other: int) -> None:
+def test_getset_and_getdel_never_return_the_same_increment(drainer: int, other: int) -> None:
     cluster = Regions()
     for drain_ms, rival_ms in ((0, 0), (0, 30), (30, 0), (150, 0)):
-        cluster.call(1, on_key("DEL @ @to; INCRBY @ 50; wait 500; PING"))
-        replies = cluster.race((drain_ms, drainer, on_key("GETSET @ 0")), (rival_ms, other, on_key(rival)))
+        cluster.call(1, on_key("DEL @; INCRBY @ 50; wait 500; PING"))
+        replies = cluster.race((drain_ms, drainer, on_key("GETSET @ 0")), (rival_ms, other, on_key("GETDEL @")))
         assert not any(isinstance(one, Exception) for one in replies), replies
-        assert sum_replies([*[one for one in replies if one != b"OK"], *cluster.call(1, on_key("MGET @ @to"))]) == 50
+        assert sum_replies([*replies, cluster.call(1, on_key("GET @"))]) == 50
 
 
 @pytest.mark.slow
