@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 
@@ -17,7 +18,7 @@ from quorate.adapters.storage.readable import END
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.salvage import (
     LOST_WRITES_FILE_NAME,
-    finish_interrupted_salvage,
+    prepare_to_open,
     read_recorded_gaps,
     refuse_lossy_log_truncation,
     salvage,
@@ -45,9 +46,9 @@ LATEST_VALUES = {
 }
 
 
-def open_engine(path: Path) -> closing[RocksDbEngine]:
-    finish_interrupted_salvage(path)
-    return closing(RocksDbEngine(path, lambda callback: None, on_torn_log=refuse_lossy_log_truncation))
+def open_engine(path: Path, deliver=lambda callback: None) -> closing[RocksDbEngine]:
+    prepare_to_open(path)
+    return closing(RocksDbEngine(path, deliver, on_torn_log=refuse_lossy_log_truncation))
 
 
 @pytest.fixture(scope="module")
@@ -113,9 +114,12 @@ def test_salvaging_a_store_with_a_damaged_manifest_loses_no_data(store: Path, na
 @pytest.mark.extended
 def test_salvage_keeps_the_writes_that_follow_a_damaged_log_record(store: Path) -> None:
     written = {b"\0\2logged %03d" % number: SEEDED_RANDOM.randbytes(1_000) for number in range(200)}
-    with open_engine(store) as engine:
+    callbacks: SimpleQueue = SimpleQueue()
+    with open_engine(store, callbacks.put) as engine:
         for key, value in written.items():
             engine.write([(Space.DATA, key, value)])
+        engine.sync(lambda failure: None)
+        callbacks.get(timeout=60)()
         killed = copy_at_rest(store, store.with_name("killed"))
     damage_file(max(killed.glob("rocksdb/*.log")), "flip", 0.1)
     with pytest.raises(DamagedStore), open_engine(killed):

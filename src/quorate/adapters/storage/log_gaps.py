@@ -17,14 +17,24 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.adapters.storage.rocksdb_logs import BLOCK_BYTES, entry_heads
 
 _BATCH_HEADER: Final = struct.Struct("<QI")
 _OLDEST_LOG_TAG: Final = 10
-_TAGS_BEFORE_OLDEST_LOG: Final = frozenset({2, 3, 9, 203})
-"""An entry of the manifest is a list of tagged fields. These numeric fields can precede the oldest log's number."""
+_LAST_SEQUENCE_TAG: Final = 4
+_LEADING_TAGS: Final = frozenset({2, 3, 9, 203, _OLDEST_LOG_TAG, _LAST_SEQUENCE_TAG})
+"""An entry of the manifest is a list of tagged fields, which begins with some of these numeric ones."""
+
+
+class IntactEnd(NamedTuple):
+    """The place in a list of logs up to which no write is damaged or missing."""
+
+    log_index: int
+    offset: int
+    sequence: int
+    """The sequence number of the last write before that place."""
 
 
 def logs_have_gap(manifest: Path, opened_at: int | None) -> bool:
@@ -32,27 +42,43 @@ def logs_have_gap(manifest: Path, opened_at: int | None) -> bool:
 
     `opened_at` is the sequence number with which the store was last opened, if that is known.
     """
-    firsts = {
-        log: batch.start
-        for log in manifest.parent.glob("*.log")
-        if log.stem.isdecimal() and (batch := next(_batches(log), None))
-    }
-    if not firsts:
-        return False
-    oldest = _oldest_needed_log(manifest)
-    logs = sorted((log for log in firsts if int(log.stem) >= oldest), key=lambda log: int(log.stem))
+    firsts = {log: first[0].start for log in needed_logs(manifest) if (first := next(_batches(log), None))}
+    logs, oldest = list(firsts), _manifest_maximum(manifest, _OLDEST_LOG_TAG)
     if logs and opened_at is not None and int(logs[0].stem) > oldest and firsts[logs[0]] > opened_at + 1:
         return True
     return any(_next_sequence(older) < firsts[newer] for older, newer in pairwise(logs))
 
 
-def _batches(log: Path, first_block: int = 0) -> Iterator[range]:
-    """Yield the sequence numbers of each complete batch that has writes."""
-    for head in entry_heads(log, first_block):
+def needed_logs(manifest: Path) -> list[Path]:
+    """Return the logs beside `manifest` that are not fully flushed to tables, the oldest first. Raises `OSError`."""
+    oldest = _manifest_maximum(manifest, _OLDEST_LOG_TAG)
+    logs = [log for log in manifest.parent.glob("*.log") if log.stem.isdecimal() and int(log.stem) >= oldest]
+    return sorted(logs, key=lambda log: int(log.stem))
+
+
+def last_flushed_sequence(manifest: Path) -> int:
+    """Return the highest sequence number in any table. Raises `OSError`."""
+    return _manifest_maximum(manifest, _LAST_SEQUENCE_TAG)
+
+
+def find_intact_end(logs: list[Path], replayed: int) -> IntactEnd:
+    """Find the first gap in `logs`. RocksDB has verified their checksums up to the sequence number `replayed`."""
+    end: IntactEnd | None = None
+    for index, log in enumerate(logs):
+        for batch, offset in _batches(log):
+            if batch[-1] > replayed or (end is not None and batch.start != end.sequence + 1):
+                return end or IntactEnd(0, 0, replayed)
+            end = IntactEnd(index, offset, batch[-1])
+    return end or IntactEnd(0, 0, replayed)
+
+
+def _batches(log: Path, first_block: int = 0) -> Iterator[tuple[range, int]]:
+    """Yield the sequence numbers of each complete batch that has writes, and the offset of its end."""
+    for head, end in entry_heads(log, first_block):
         if len(head) >= _BATCH_HEADER.size:
             first, count = _BATCH_HEADER.unpack_from(head)
             if count:
-                yield range(first, first + count)
+                yield range(first, first + count), end
 
 
 def _next_sequence(log: Path) -> int:
@@ -60,21 +86,22 @@ def _next_sequence(log: Path) -> int:
     blocks = log.stat().st_size // BLOCK_BYTES
     for doubling in range(blocks.bit_length() + 1):
         if last := deque(_batches(log, max(0, blocks - 2**doubling)), maxlen=1):
-            return last[0].stop
+            batch, _ = last[0]
+            return batch.stop
     return 0
 
 
-def _oldest_needed_log(manifest: Path) -> int:
-    """Return the number below which all logs have been flushed to tables."""
-    oldest = 0
-    for head in entry_heads(manifest):
+def _manifest_maximum(manifest: Path, wanted_tag: int) -> int:
+    """Return the highest value of one of the `_LEADING_TAGS`."""
+    highest = 0
+    for head, _ in entry_heads(manifest):
         numbers = _varints(head)
         for tag, value in zip(numbers, numbers, strict=False):
-            if tag == _OLDEST_LOG_TAG:
-                oldest = max(oldest, value)
-            if tag not in _TAGS_BEFORE_OLDEST_LOG:
+            if tag not in _LEADING_TAGS:
                 break
-    return oldest
+            if tag == wanted_tag:
+                highest = max(highest, value)
+    return highest
 
 
 def _varints(encoded: bytes) -> Iterator[int]:

@@ -65,11 +65,14 @@ def complete_records_bytes(log: Path) -> int:
     return whole
 
 
-def entry_heads(log: Path, first_block: int = 0) -> Iterator[bytes]:
-    """Yield the first bytes of each complete entry in `log`, without verifying checksums. Raises `OSError`."""
+def entry_heads(log: Path, first_block: int = 0) -> Iterator[tuple[bytes, int]]:
+    """Yield the first bytes of each complete entry in `log`, and the offset of its end. It verifies no checksums.
+
+    Raises `OSError`.
+    """
     head: bytes | None = None
     with log.open("rb") as file:
-        file.seek(first_block * BLOCK_BYTES)
+        start = file.seek(first_block * BLOCK_BYTES)
         while block := file.read(BLOCK_BYTES):
             for at in _record_offsets(block):
                 kind = block[at + _RECORD_TYPE_OFFSET]
@@ -82,8 +85,9 @@ def entry_heads(log: Path, first_block: int = 0) -> Iterator[bytes]:
                 if head is not None:
                     head = (head + block[at + _HEADER_BYTES : end])[:_HEAD_BYTES]
                     if kind in _CLOSING_TYPES:
-                        yield head
+                        yield head, start + end
                         head = None
+            start += len(block)
 
 
 def _record_offsets(block: bytes) -> Iterator[int]:

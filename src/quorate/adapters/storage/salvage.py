@@ -10,8 +10,8 @@ steps is safe:
 4. The new database replaces the old one.
 
 The file `LOST_WRITES` records that a damaged log has lost acknowledged writes, so that any key may show an older value.
-It stays until other replicas have repaired the loss, or an operator accepts the loss by deleting it. A log that ends
-early after a power cut does not count as damaged, because `durability=os` allows that.
+It stays until other replicas have repaired the loss, or an operator accepts the loss by deleting it. The unsynced end
+of a log does not count as damaged after a power cut (`torn_end`).
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from quorate.adapters.storage.rocksdb_options import (
 from quorate.adapters.storage.rocksdb_space import flush_idle
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME, Marker, read_marker, write_marker
 from quorate.adapters.storage.snapshot import Snapshot
+from quorate.adapters.storage.torn_end import cut_torn_end
 from quorate.base.errors import DamagedBlock, StorageError
 from quorate.base.limits import MIB
 from quorate.base.ports import Space, Witness
@@ -58,14 +59,15 @@ _LOST_WRITES_TEXT: Final = (
 )
 
 
-def finish_interrupted_salvage(store: Path) -> None:
-    """Finish an interrupted salvage, before the store is opened. Raises `OSError`.
+def prepare_to_open(store: Path) -> None:
+    """Finish an interrupted salvage, and deal with a log that ends early. Raises `OSError`.
 
     Raises `DamagedStore` if the manifest is truncated, because RocksDB would delete the tables that it no longer lists.
     """
     _swap_in_rebuilt(store)
     if _manifest_lacks_tables(store):
         raise damaged_store_error(store, "the end of its manifest is missing")
+    cut_torn_end(store)
     if log_was_changed(store):
         note_if_log_is_short(store)
 
@@ -80,13 +82,15 @@ def refuse_lossy_log_truncation(store: Path) -> None:
 def _log_has_hole(store: Path) -> bool:
     """True if intact writes follow a damaged or missing record in the write-ahead log."""
     database = store / DATABASE_NAME
+    # A truncated manifest still names flushed logs, but the salvage finds their writes in the tables.
+    if has_log_gap(store) and not _manifest_lacks_tables(store):
+        return True
     with (
         suppress(StorageError),
         closing(Snapshot(database, of_node=True)) as cut,
         closing(Snapshot(database, of_node=True, damaged=True)) as whole,
     ):
-        # A truncated manifest still names flushed logs, but the salvage finds their writes in the tables.
-        return whole.sequence() > cut.sequence() or (has_log_gap(store) and not _manifest_lacks_tables(store))
+        return whole.sequence() > cut.sequence()
     return False
 
 
