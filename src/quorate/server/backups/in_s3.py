@@ -111,11 +111,9 @@ class S3Archive:
         parts = [_part_object_name(one, folder) for one in old for folder in self._nodes_by_backup.pop(one)]
         try:
             self.store.delete(parts)
-        except CallerError:
-            # With a lock that outlasts --keep, every run is refused some parts. Still free the files of the others.
+        finally:
+            # List the parts again, because those that could not be deleted still need their files.
             S3Archive(self.store)._delete_unused_files(node, members)
-            raise
-        self._delete_unused_files(node, members)
         return old
 
     def is_versioned(self, node: str) -> bool:

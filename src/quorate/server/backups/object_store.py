@@ -60,6 +60,10 @@ _ADVICE_BY_ERROR_CODE: Final = {
     "PreconditionFailed": "The object was replaced during the download. Run the command again",
 }
 _EXPLANATION_CHARACTERS_MAX: Final = 300
+_FAILED_DELETES_MAX: Final = 8
+_RETAINED_ADVICE: Final = "The bucket retains this object. --keep removes it once its retention has ended"
+_AZURE_DELETE_PATTERN: Final = re.compile(r"DeleteFailed \{.*code: \"(4\d\d)\"", re.DOTALL)
+"""At Azure, the library deletes in batches, and reports a refusal by its status alone."""
 _RETENTION_PATTERN: Final = re.compile(r"object.?lock|retention|\bWORM\b|legal.?hold|immutab", re.IGNORECASE)
 _NO_CHECKSUMS_PATTERN: Final = re.compile(r"not.?implemented|unsupported|not.?supported", re.IGNORECASE)
 
@@ -182,21 +186,29 @@ class ObjectStore:
     def delete(self, names: Iterable[str]) -> None:
         """Delete these objects, if they exist. Each takes a request, because some services refuse bulk deletes.
 
-        If the service refuses some, such as those under retention, the others are still deleted.
+        If the service refuses some, such as those under retention, the others are still deleted. Only an outage ends
+        the attempts.
         """
+        refusals: list[str] = []
+        failures: list[str] = []
 
-        def delete_one(name: str) -> str | None:
+        def delete_one(name: str) -> None:
+            if len(failures) >= _FAILED_DELETES_MAX:
+                return
             try:
                 with contextlib.suppress(FileNotFoundError), self._translate_errors(name):
                     self._store.delete(self._object_key(name))
             except CallerError as refusal:
-                return str(refusal)
-            return None
+                refusals.append(str(refusal))
+            except Unavailable as failure:
+                failures.append(str(failure))
 
         with ThreadPoolExecutor(_DELETES_IN_FLIGHT) as pool:
-            refusals = list(filter(None, pool.map(delete_one, names)))
+            list(pool.map(delete_one, names))
+        if failures:
+            raise Unavailable(min(failures))
         if refusals:
-            raise CallerError(refusals[0])
+            raise CallerError(min(refusals))
 
     def _object_key(self, name: str) -> str:
         return f"{self.prefix}/{name}".strip("/")
@@ -255,6 +267,9 @@ def _translate_error(url: str, error: Exception) -> QuorateError | FileNotFoundE
     code = "".join(re.findall(r"<Code>(\w{1,64})</Code>", text)[:1])
     if isinstance(error, FileNotFoundError) and code not in _ADVICE_BY_ERROR_CODE:
         return FileNotFoundError(f"there is no object {url}")
+    if batch := _AZURE_DELETE_PATTERN.search(text):
+        advice = _RETAINED_ADVICE if batch[1] == "409" else "Check the credentials' rights, and the object's lease"
+        return CallerError(f"the delete of {url} was refused with {batch[1]}. {advice}")
     is_forbidden = "403 Forbidden" in text
     if not code and not is_forbidden:
         reason = _without_secrets(text.partition("\n")[0].partition("<")[0])
@@ -264,7 +279,7 @@ def _translate_error(url: str, error: Exception) -> QuorateError | FileNotFoundE
     if "checksum" in answer.lower() and _NO_CHECKSUMS_PATTERN.search(answer):
         return _ChecksumsUnsupported(f"{refusal}. Set AWS_REQUEST_CHECKSUM_CALCULATION=when_required")
     if "DELETE" in text and _RETENTION_PATTERN.search(answer):
-        return CallerError(f"{refusal}. The bucket retains this object. --keep removes it once its retention has ended")
+        return CallerError(f"{refusal}. {_RETAINED_ADVICE}")
     if code in _ADVICE_BY_ERROR_CODE or is_forbidden:
         advice = _ADVICE_BY_ERROR_CODE.get(code, f"Check the {cloud.prefix} credentials and their rights")
         return CallerError(f"{refusal}. {advice}")

@@ -1,11 +1,12 @@
-"""Decides which backups `--keep` removes."""
+"""Decides which backups `--keep` removes, and carries on if some cannot be removed."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
+from quorate.base.errors import QuorateError
 from quorate.server.backups.parts import Archive, read_existing
 
 
@@ -46,3 +47,18 @@ def grade_in(archive: Archive, node: str, backup_id: str) -> Grade:
     if node not in backup.parts:
         return Grade.FAILED
     return Grade.GOOD if not backup.uncovered()[0] else Grade.USABLE if backup.is_usable else Grade.FAILED
+
+
+def attempt_all(removals: Iterable[Callable[[], object]]) -> None:
+    """Run every removal, and then raise the first error.
+
+    If a bucket's retention outlasts `--keep`, every run is refused something, and must still remove the rest.
+    """
+    first: Exception | None = None
+    for remove in removals:
+        try:
+            remove()
+        except (QuorateError, OSError) as error:
+            first = first or error
+    if first is not None:
+        raise first

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import random
+import shutil
 import threading
 from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
@@ -185,6 +187,25 @@ def test_pruning_removes_old_segments_of_this_node_and_of_former_members_only(st
     left = {one: [found.last_s for found in read_segments(store.files, one, {})] for one in store.files.folders()}
     assert left == {"former": [102], "member": [100, 101, 102], "n1": [102]}
     assert len(list(store.spool.glob("*.description"))) == 1
+
+
+def test_pruning_removes_all_but_a_refused_segment_and_its_description(store, monkeypatch):
+    for second in (101, 102):
+        store.mark(second)
+        store.cut()
+    former = shutil.copytree(store.spool, store.spool.with_name("former"))
+    retained, unlink = min(former.glob("*.segment")), Path.unlink
+
+    def unlink_unless_retained(file, **options):
+        if file == retained:
+            raise PermissionError
+        unlink(file, **options)
+
+    monkeypatch.setattr(Path, "unlink", unlink_unless_retained)
+    with pytest.raises(PermissionError):
+        prune_history(store.files, "n1", ["n1"], 103)
+    assert [len(read_segments(store.files, one, {})) for one in ("former", "n1")] == [1, 0]
+    assert not list(store.spool.glob("*.description"))
 
 
 def test_records_from_tails_stay_out_of_the_store_from_which_a_later_second_continues(tmp_path):

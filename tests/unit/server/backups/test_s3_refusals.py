@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -108,6 +109,38 @@ def test_a_retained_object_is_reported_and_the_others_are_deleted(server, refusa
     with pytest.raises(CallerError, match="retention"):
         ObjectStore("s3://bucket").delete(map(str, range(100)))
     assert len(server.accepted) == 99
+
+
+def test_an_object_whose_delete_always_fails_keeps_no_other(server):
+    server.refuse = lambda request: request.path.endswith("/0") and (400, "Other", "no reason")
+    with pytest.raises(QuorateError):
+        ObjectStore("s3://bucket").delete(map(str, range(100)))
+    assert len(server.accepted) == 99
+
+
+class AzureHandler(BaseHTTPRequestHandler):
+    """Answers a batch with one delete. It retains the objects whose names end with 0."""
+
+    def do_POST(self):
+        path = re.search(rb"DELETE (\S+)", self.rfile.read(int(self.headers["Content-Length"])))[1].decode()
+        status = "409 Conflict" if path.endswith("0") else "202 Accepted"
+        self.server.accepted[path] = status
+        body = f"--b\r\nContent-Type: application/http\r\nContent-ID: 0\r\n\r\nHTTP/1.1 {status}\r\n\r\n\r\n--b--\r\n"
+        self.send_response(202)
+        self.send_header("Content-Type", "multipart/mixed; boundary=b")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body.encode())
+
+
+def test_azure_deletes_the_objects_that_it_does_not_retain(server, monkeypatch):
+    server.RequestHandlerClass = AzureHandler
+    monkeypatch.setenv("AZURE_STORAGE_ENDPOINT", f"http://127.0.0.1:{server.server_port}/dummy")
+    monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_NAME", "dummy")
+    monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", "ZHVtbXk=")
+    with pytest.raises(CallerError, match="retention"):
+        ObjectStore("az://container").delete(map(str, range(200)))
+    assert len(server.accepted) == 200
 
 
 def test_an_upload_that_gets_404_is_a_failure_and_not_a_missing_file(server):

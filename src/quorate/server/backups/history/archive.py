@@ -15,6 +15,7 @@ import hashlib
 import re
 import shutil
 from collections.abc import Collection, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -38,6 +39,7 @@ from quorate.server.backups.parts import (
     read_part,
     read_pieces,
 )
+from quorate.server.backups.retention import attempt_all
 from quorate.server.directory.json_files import raise_os_errors_as
 
 FOLDER_NAME: Final = "history"
@@ -133,8 +135,7 @@ class _InFolder:
         sync_directory(target)
 
     def delete(self, folder: str, names: Collection[str]) -> None:
-        for name in names:
-            (self._path / folder / name).unlink(missing_ok=True)
+        attempt_all(partial((self._path / folder / name).unlink, missing_ok=True) for name in names)
 
     def parts(self, node: str) -> Iterator[Part]:
         for backup_id in BackupFolder(self._backups).ids():
@@ -207,9 +208,18 @@ def decode_description(name: str, body: bytes) -> Description | None:
 def prune_history(files: HistoryFiles, node: str, members: Collection[str], until_s: int) -> None:
     """Remove the segments that end before `until_s`: those of `node`, and of nodes that are no longer `members`."""
     others = {folder_of(member) for member in members} - {folder_of(node)}
-    for folder in sorted(set(files.folders()) - others):
-        segments = {name: parsed for name in files.names(folder) if (parsed := parse_segment_name(name))}
-        old = [name for name, (_, last_s, _) in segments.items() if last_s < until_s]
-        needed = {described_in for _, last_s, described_in in segments.values() if last_s >= until_s}
-        files.delete(folder, old)
-        files.delete(folder, sorted({segments[name][2] for name in old} - needed))
+    attempt_all(partial(_prune_folder, files, folder, until_s) for folder in sorted(set(files.folders()) - others))
+
+
+def _prune_folder(files: HistoryFiles, folder: str, until_s: int) -> None:
+    def list_segments() -> dict[str, tuple[int, int, str]]:
+        return {name: parsed for name in files.names(folder) if (parsed := parse_segment_name(name))}
+
+    old = {name: described_in for name, (_, last_s, described_in) in list_segments().items() if last_s < until_s}
+
+    def delete_unused_descriptions() -> None:
+        needed = {described_in for _, _, described_in in list_segments().values()}
+        files.delete(folder, sorted(set(old.values()) - needed))
+
+    if old:
+        attempt_all([partial(files.delete, folder, old), delete_unused_descriptions])
