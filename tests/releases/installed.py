@@ -60,9 +60,10 @@ RELEASES = [
     Release("b5a8e3e37"),
     Release("7cd974b75"),
     Release("b4ee877f6"),
+    Release("f732aa58a"),
 ]
 """All releases, oldest first. To add a release, add its line, and its origin in `origins.py`."""
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH = RELEASES[:8]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH = RELEASES[:9]
 PREVIOUS = RELEASES[-1]
 CURRENT = Release("")
 """The version in this checkout, as a `Release`."""

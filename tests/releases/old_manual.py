@@ -39,9 +39,9 @@ def check_recipes(nodes: Deployment, client: Release) -> None:
 
 
 def check_tutorials_test(folder: Path) -> None:
-    """Run the tutorial's test of a partition on this version, after the changelog's step for `update`."""
+    """Run the tutorial's test of a partition on this version."""
     _, service, test = code_blocks_in("python", TUTORIAL)
-    (folder / "bookshop.py").write_text(service.replace("| {book}))", "| {book}), may_start_empty=True)"))
+    (folder / "bookshop.py").write_text(service)
     (folder / "test_bookshop.py").write_text(test)
     done = subprocess.run(
         [CURRENT.bin / "python", "-m", "pytest", "-p", "pytest_quorate", "test_bookshop.py"],

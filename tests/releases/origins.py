@@ -11,6 +11,7 @@ from tests.releases.installed import (
     FIFTH,
     FIRST,
     FOURTH,
+    NINTH,
     PREVIOUS,
     SECOND,
     SEVENTH,
@@ -61,8 +62,10 @@ CLUSTER_ORIGINS = [
     Origin(SEVENTH, 13, SEVENTH),
     Origin(EIGHTH, 13, SEVENTH),
     Origin(EIGHTH, 14, EIGHTH),
-    Origin(PREVIOUS, 14, EIGHTH),
-    Origin(PREVIOUS, 15, PREVIOUS),
+    Origin(NINTH, 14, EIGHTH),
+    Origin(NINTH, 15, NINTH),
+    Origin(PREVIOUS, 15, NINTH),
+    Origin(PREVIOUS, 16, PREVIOUS),
 ]
 PREVIOUS_LEVEL = CLUSTER_ORIGINS[-1].level
 """The feature level of a cluster that the previous release has created."""

@@ -1,12 +1,15 @@
-"""The indexes of the previous release answer throughout a rolling upgrade, and find arrays after it."""
+"""Indexes answer throughout a rolling upgrade, and those of 0.16 find arrays after their migration."""
 
 from __future__ import annotations
 
 import json
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.releases.deployment import Deployment
-from tests.releases.installed import CURRENT, PREVIOUS
+from tests.releases.installed import CURRENT, NINTH, PREVIOUS
+from tests.support.processes.settled import eventually
 
 NODES = (1, 2, 3)
 
@@ -34,7 +37,22 @@ def check(nodes: Deployment, expected: list[str]) -> None:
         list(pool.map(query, NODES * 4))
 
 
-def test_an_index_answers_during_the_upgrade_and_finds_arrays_at_the_new_level(nodes: Deployment) -> None:
+def keys_stored_at(*numbers: int) -> list[str]:
+    return [f"{kind}{number}" for kind in ("array", "long", "scalar") for number in numbers]
+
+
+@pytest.mark.slow
+def test_an_index_of_0_16_finds_arrays_after_the_migration(nodes: Deployment) -> None:
+    nodes.found(NINTH, 3)
+    nodes.run(NINTH, "index", "create", "posts", "tags", "tags")
+    store(nodes, 1)
+    nodes.stop()
+    nodes.start(CURRENT, *NODES)
+    eventually("the index is built", lambda: "building" not in nodes.run(CURRENT, "index", "list", "posts"))
+    check(nodes, keys_stored_at(1))
+
+
+def test_an_index_answers_during_the_upgrade(nodes: Deployment) -> None:
     nodes.found(PREVIOUS, 3)
     nodes.run(PREVIOUS, "index", "create", "posts", "tags", "tags")
     store(nodes, 1)
@@ -42,6 +60,6 @@ def test_an_index_answers_during_the_upgrade_and_finds_arrays_at_the_new_level(n
         nodes.stop(node)
         nodes.start(CURRENT, node)
         store(nodes, node)
-        check(nodes, [f"scalar{number}" for number in NODES[:node]])
+        check(nodes, keys_stored_at(*NODES[:node]))
     nodes.run(CURRENT, "level", "raise", "--yes")
-    check(nodes, [f"{kind}{number}" for kind in ("array", "long", "scalar") for number in NODES])
+    check(nodes, keys_stored_at(*NODES))

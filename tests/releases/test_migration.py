@@ -8,7 +8,19 @@ import shutil
 import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, UPGRADE_ADVICE
-from tests.releases.installed import CURRENT, EIGHTH, FIFTH, FOURTH, PREVIOUS, RELEASES, SECOND, SEVENTH, SIXTH, THIRD
+from tests.releases.installed import (
+    CURRENT,
+    EIGHTH,
+    FIFTH,
+    FOURTH,
+    NINTH,
+    PREVIOUS,
+    RELEASES,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+)
 from tests.releases.origins import PREVIOUS_LEVEL
 from tests.support.processes.settled import eventually
 
@@ -29,8 +41,16 @@ def check_keys(nodes, node):
 
 @pytest.mark.parametrize(
     ("release", "founder"),
-    [(FOURTH, THIRD), (FOURTH, FOURTH), (FIFTH, FIFTH), (SIXTH, SIXTH), (SEVENTH, SEVENTH), (PREVIOUS, EIGHTH)],
-    ids=["level 9", "level 10", "level 11", "level 12", "level 13", "level 14"],
+    [
+        (FOURTH, THIRD),
+        (FOURTH, FOURTH),
+        (FIFTH, FIFTH),
+        (SIXTH, SIXTH),
+        (SEVENTH, SEVENTH),
+        (NINTH, EIGHTH),
+        (PREVIOUS, NINTH),
+    ],
+    ids=["level 9", "level 10", "level 11", "level 12", "level 13", "level 14", "level 15"],
 )
 def test_overwrites_and_locks_survive_the_migration(nodes, release, founder):
     nodes.found(release, 3, founder=founder)
@@ -49,6 +69,22 @@ def test_overwrites_and_locks_survive_the_migration(nodes, release, founder):
     check_keys(nodes, 2)
     with nodes.redis(2) as db:
         assert db.get("locks:lock") == b"second"
+
+
+def test_a_migration_gives_a_redis_cluster_the_safe_defaults(nodes):
+    def shown(bucket):
+        found = [nodes.ask("KV.BUCKET", bucket, node=node) for node in (1, 2, 3)]
+        return {(one["durability"], one["read_lease"]) for one in found}
+
+    nodes.up(NINTH, 3, "--nodes", 3, "--as-redis")
+    nodes.run(NINTH, "bucket", "set", "chosen", "durability=os", "read_lease=true")
+    nodes.run(NINTH, "bucket", "set", "other", "ttl=900")
+    assert shown("default") == {("os", True)}
+    for _ in range(2):
+        nodes.close()
+        nodes.start(CURRENT, 1, 2, 3)
+        assert shown("default") == shown("other") == {("fsync", False)} and shown("chosen") == {("os", True)}
+    assert any("durability=fsync" in nodes.log(node) for node in (1, 2, 3))
 
 
 def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
@@ -81,7 +117,7 @@ def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_a_node_of_this_version_refuses_to_join_a_cluster_at_too_low_a_feature_level(nodes, release):
-    nodes.found(release, 1, founder=EIGHTH if release == PREVIOUS else release)
+    nodes.found(release, 1, founder=NINTH if release == PREVIOUS else release)
     assert nodes.launch_candidate(CURRENT, 2).wait(60) == 1
     assert UPGRADE_ADVICE in nodes.log(2) and not nodes.files(2)
     assert not nodes.ask("KV.MEMBERS")["candidates"]

@@ -23,10 +23,16 @@ SET_TYPE = "application/vnd.quorate.set+json"
 
 def edit_strings_and_move(db, key):
     assert db.setrange(f"{key}s", 2, "cd") == 4 and db.append(f"{key}s", "e") == 5
-    assert db.rename(f"{key}s", f"{key}-target") and db.copy(f"{key}-target", f"{key}u")
+    may_move = key.startswith("none:")
+    assert (db.rename if may_move else db.copy)(f"{key}s", f"{key}-target")
+    assert db.delete(f"{key}s") != may_move and db.copy(f"{key}-target", f"{key}u")
     assert not db.copy(f"{key}-target", f"{key}u")
     assert db.mget(f"{key}s", f"{key}-target", f"{key}u") == [None, b"\0\0cde", b"\0\0cde"]
-    assert db.sadd(f"{key}a", 1, 2) == 2 and db.smove(f"{key}a", f"{key}-other", 1)
+    assert db.sadd(f"{key}a", 1, 2) == 2
+    if may_move:
+        assert db.smove(f"{key}a", f"{key}-other", 1)
+    else:
+        assert db.srem(f"{key}a", 1) and db.sadd(f"{key}-other", 1)
     assert db.sunionstore(f"{key}a", f"{key}a", f"{key}-other") == 2
     assert db.sdiffstore(f"{key}a", f"{key}a", f"{key}-other") == 1
     assert db.spop(f"{key}a", 2) == [b"2"] and db.smembers(f"{key}-other") == {b"1"}

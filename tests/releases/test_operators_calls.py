@@ -14,8 +14,6 @@ from tests.support.processes.settled import eventually
 from tests.support.protocols.partial_replies import undeclared_fields
 
 OLD, NEW = 1, 2
-DROPPED_FIELDS = {"unready", "unready_trees", "compares"}
-"""The previous release sends these, and no command reads them."""
 COMMANDS = """
     put carts alice milk; status --wide; members; ring; hints; tasks; top --wait 0; staleness; where carts alice
     transfers; level show; auto-replace; repair; compact; user set shop --read carts; user list; user access-key shop
@@ -45,7 +43,7 @@ def test_the_types_describe_the_replies_of_the_previous_release(mixed, tmp_path)
     def ask(call):
         with mixed.redis(OLD) as db:
             body = db.execute_command(*call.words())
-        assert undeclared_fields(call.reply_type(), json.loads(body)) <= DROPPED_FIELDS, call
+        assert not undeclared_fields(call.reply_type(), json.loads(body)), call
         return call.read_reply(body)
 
     with mixed.redis(OLD) as db:

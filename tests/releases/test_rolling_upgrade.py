@@ -140,28 +140,6 @@ def test_the_previous_releases_tutorial_and_recipes_work_throughout_a_rolling_up
     check_tutorials_test(tmp_path)
 
 
-def test_a_rolling_upgrade_gives_a_redis_cluster_the_safe_defaults(nodes):
-    def shown(bucket):
-        found = [nodes.ask("KV.BUCKET", bucket, node=node) for node in NODES]
-        return {(one["durability"], one["read_lease"]) for one in found}
-
-    nodes.up(PREVIOUS, len(NODES), "--nodes", len(NODES), "--as-redis")
-    nodes.stop()
-    nodes.start(PREVIOUS, *NODES)
-    nodes.run(PREVIOUS, "bucket", "set", "chosen", "durability=os", "read_lease=true")
-    nodes.run(PREVIOUS, "bucket", "set", "other", "ttl=900")
-    for node in NODES:
-        nodes.stop(node)
-        nodes.start(CURRENT, node)
-        assert shown("default") == {("os", True)}, "both releases read the old ring alike"
-    printed = nodes.run(CURRENT, "level", "raise", "--yes")
-    assert printed.index("durability=fsync") < printed.index("read_lease=false") < printed.index("feature level 16")
-    eventually("all nodes have the new defaults", lambda: shown("default") == {("fsync", False)})
-    nodes.stop(kill=True)
-    nodes.start(CURRENT, *NODES)
-    assert shown("default") == shown("other") == {("fsync", False)} and shown("chosen") == {("os", True)}
-
-
 @pytest.mark.slow
 def test_celery_loses_no_job_in_a_rolling_upgrade(nodes, tmp_path, monkeypatch):
     """Celery itself can drop a job when its connection closes, so its clients avoid the node that restarts."""

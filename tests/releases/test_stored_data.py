@@ -15,7 +15,7 @@ from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
 from tests.releases.contents.level_15 import History
 from tests.releases.deployment import COMMAND_TIMEOUT_S
-from tests.releases.installed import CURRENT, EIGHTH, FIRST, PREVIOUS, SEVENTH
+from tests.releases.installed import CURRENT, FIRST, NINTH, PREVIOUS
 from tests.releases.origins import CLUSTER_ORIGINS, Origin
 from tests.support.processes.settled import eventually
 
@@ -34,7 +34,7 @@ main()
 """
 
 
-CLUSTER_IN_CI = Origin(EIGHTH, 13, SEVENTH)
+CLUSTER_IN_CI = Origin(PREVIOUS, 15, NINTH)
 """The case that CI runs. Its old nodes are the hardest to keep out of the migrated cluster, because they support the
 migrated nodes' level."""
 
@@ -82,8 +82,8 @@ def test_a_cluster_of_each_release_keeps_its_data_when_it_is_stopped_and_upgrade
     with nodes.redis(4) as db:
         assert db.mget(hinted) == [b"v"] * len(hinted)
 
-    assert nodes.ask("KV.LEVEL", "RAISE")["feature_level"] == FEATURE_LEVEL_MAX
     check_safe_defaults(nodes)
+    assert nodes.ask("KV.LEVEL", "RAISE")["feature_level"] == FEATURE_LEVEL_MAX
     nodes.stop(2, kill=True)
     contents.check(nodes, client=origin.client, node=3)
     contents.check_changes(nodes)
@@ -166,6 +166,7 @@ def test_this_version_reads_the_data_directories_exports_and_backups_of_each_rel
         interrupt_migration(nodes, 1, release)
     nodes.start(CURRENT, 1)
     assert nodes.level() == origin.level_after_restart
+    check_safe_defaults(nodes)
     contents.check(nodes, client=origin.client)
     for version in {origin.client, CURRENT}:
         assert len(nodes.document(version, "get", "carts", "siblings")["siblings"]) == 2

@@ -33,17 +33,7 @@ Facts = dict[str, Any]
 PASSWORD = "a password for old programs"
 
 
-ANNOUNCED_CHANGES = [
-    r"setting / sync_(commits|transactions)",
-    r".*run / quorate bucket set B ttl=900( / .*)?",  # It needs --yes, because the bucket has keys.
-    r"openapi / .* / warning( / .*)?",  # An index query is refused instead.
-    r"command / quorate / restore / --(with-ttls|hold-writes|no-hold-writes)( / .*)?",
-    r"setting / kv_get_elements",
-    r".* / (unready_trees|unready|writes_stood_in|former_lives_found)( / .*)?",
-    r"metric / quorate_(writes_stood_in|hints_expired|trees_unready).*",
-    r"python / .*Bucket / set / .*",  # It no longer stands for `configure`.
-    r"(call|await) / bucket\.set\(ttl=900\).*",
-]
+ANNOUNCED_CHANGES: list[str] = []
 """Patterns for the names of the facts whose change the changelog announces. Empty this after a release."""
 SELF_DESCRIBING_KINDS = ("openapi", "exit code")
 """Kinds of fact that count as documented, whatever their names."""

@@ -17,6 +17,7 @@ from tests.releases.contents.level_12 import LimitedBucket
 from tests.releases.contents.level_13 import DeletedBucket, LeasedBucket
 from tests.releases.contents.level_14 import EchoingBucket, EncryptedBackup, LoggedMessage, RingRecords
 from tests.releases.contents.level_15 import History
+from tests.releases.contents.level_16 import IndexedArray, MultiPutAndEdit, RetriedIncrement
 from tests.releases.contents.tables import RetriedUpdates, Table
 from tests.releases.contents.takes import Edits, Pops
 from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
@@ -42,6 +43,9 @@ STORED_FEATURES = (
     LoggedMessage,
     EncryptedBackup,
     History,
+    MultiPutAndEdit,
+    IndexedArray,
+    RetriedIncrement,
 )
 """The features, in the order in which their sample data is stored."""
 SESSION_BUCKET_PROPERTIES = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
