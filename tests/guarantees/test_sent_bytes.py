@@ -6,7 +6,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.hyperloglog import estimate, registers_of
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.replica.registers.messages import Accepted, EditedAccept
@@ -74,13 +73,10 @@ def test_pfadd_sends_only_its_registers(conflicts):
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_pfadd_creates_the_same_sketch_at_the_previous_level(conflicts):
-    old, new = [cluster_with(conflicts, "PFADD", "b:k", **level) for level in ({"level": LEVEL_0_16}, {})]
-    for cluster in old, new:
-        assert [call(cluster, "PFADD", "b:k", *ELEMENTS[:200], node=node) for node in (1, 2, 3)] == [1, 0, 0]
-        assert call(cluster, "PFCOUNT", "b:k") == estimate(registers_of(ELEMENTS[:200]))
-    assert largest_message_bytes(old) > 16_000
-    assert not old.count_sent(EditedAccept)
+def test_a_sparse_pfadd_creates_the_same_sketch_as_a_whole_one(conflicts):
+    cluster = cluster_with(conflicts, "PFADD", "b:k")
+    assert [call(cluster, "PFADD", "b:k", *ELEMENTS[:200], node=node) for node in (1, 2, 3)] == [1, 0, 0]
+    assert call(cluster, "PFCOUNT", "b:k") == estimate(registers_of(ELEMENTS[:200]))
 
 
 def test_edits_of_one_key_build_on_each_other_within_entries_and_messages():

@@ -21,7 +21,7 @@ class SaveStatus(NamedTuple):
 
 
 class Durability(Protocol):
-    """Asks other nodes about their copies and their disks. That needs feature level 16."""
+    """Asks other nodes about their copies and their disks."""
 
     def new_writes(self) -> OwnWrites:
         """Create the record of a new connection's writes."""

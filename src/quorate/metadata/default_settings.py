@@ -2,7 +2,7 @@
 
 A property that the ring does not set keeps its first meaning for ever (`BucketProperties`), so all releases read a
 stored ring or a backup alike. A release therefore changes a default by storing it: in the first ring of a new cluster,
-and in the ring that raises the feature level of an older one.
+and in the ring that migrates an older one, or raises its feature level.
 """
 
 from __future__ import annotations
@@ -52,8 +52,7 @@ def safer_defaults(metadata: ClusterMetadata) -> dict[str, str]:
 
 def raised_to(metadata: ClusterMetadata, level: int) -> ClusterMetadata:
     """Return the next metadata, at `level` or above, with the defaults that come with that level."""
-    changes = safer_defaults(metadata) if level >= LEVEL_0_17 else {}
-    buckets = replace(metadata.buckets, defaults=metadata.buckets.defaults.changed(changes))
+    buckets = replace(metadata.buckets, defaults=metadata.buckets.defaults.changed(safer_defaults(metadata)))
     return replace(metadata.next_version(), buckets=buckets).at_level(max(level, metadata.level))
 
 

@@ -28,8 +28,6 @@ from quorate.base.ranges import Text
 
 DEFAULT_USER: Final = "default"
 WILDCARD: Final = "*"
-NOT_ADMIN_SUFFIX: Final = " is no admin"
-"""The text after the user's name in every error that refuses an action reserved for admins."""
 USERS_MAX: Final = 1_000
 PATTERNS_MAX: Final = 32
 """The most bucket names or prefixes in a user's `read` list, and likewise in the `write` list."""

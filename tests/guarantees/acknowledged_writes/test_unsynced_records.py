@@ -3,7 +3,6 @@
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.base.options import NodeOptions
 from quorate.data import listing
 from quorate.dynamo.quorum.messages import ReadReply, Write
@@ -169,10 +168,8 @@ def test_no_read_or_no_op_waits_for_one_hung_disk(hung, batch_requests_min):
         assert definite_replies(no_op) == {line: 0}
 
 
-@pytest.mark.every_case
-@pytest.mark.parametrize("level", [LEVEL_0_16, LEVEL_0_16 + 1])
-def test_a_read_shares_the_sync_of_the_write(level):
-    cluster = new_cluster(level=level)
+def test_a_read_shares_the_sync_of_the_write():
+    cluster = new_cluster()
     hang_disks(cluster)
     Clients(cluster).send({"write": ["SET b:k v"]})
     cluster.world.run(5)
@@ -188,7 +185,7 @@ def test_a_read_shares_the_sync_of_the_write(level):
     cluster.world.run(5)
     assert [type(one) for one in replies] == [GetResult]
     announced = [one for _, _, one in cluster.sent if type(one) is ReadReply and one.status == Status.UNSYNCED]
-    assert bool(announced) == (level > LEVEL_0_16)
+    assert announced
     assert not any(node.storage.commits.unsynced.sync_by_key for node in cluster.nodes.values())
 
 

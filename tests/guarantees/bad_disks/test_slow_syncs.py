@@ -6,7 +6,6 @@ from math import inf
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.reports.documents import ClusterDocument
 from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
@@ -306,7 +305,7 @@ def test_idle_workers_test_the_disk_that_their_sibling_finds_hung():
     cluster.run_until(lambda: cluster.nodes[1].peers.unusable() == [5, 6], limit_ms=2 * HUNG_SYNC_MS)
 
 
-@pytest.mark.parametrize("more", [{"level": LEVEL_0_16}, {"size": 1}, {"size": 2}], ids=str)
+@pytest.mark.parametrize("more", [{"size": 1}, {"size": 2}], ids=str)
 def test_a_node_that_cannot_withdraw_reports_its_disk_and_still_reads(more):
     cluster, disks = with_disks(**more)
     cluster.call(1, "SET b:k v")

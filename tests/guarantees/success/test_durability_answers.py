@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.interface.own_writes import BUCKETS_MAX, PARTITIONS_MAX
@@ -288,15 +287,6 @@ def test_client_unblock_ends_a_wait_with_its_count() -> None:
     cluster.world.run(100)
     assert ClusterClient(cluster, client.server).call("CLIENT", "UNBLOCK", client.connection.number) == 1
     assert client.reply() == 1
-
-
-def test_a_cluster_of_the_last_release_gets_no_new_message() -> None:
-    cluster = Cluster("durability=os", level=LEVEL_0_16)
-    client = cluster.writer()
-    assert client.pipeline("WAIT 1 0", "WAIT 2 50", "WAITAOF 1 0 50", "LASTSAVE") == [1, 1, [0, 0], 0]
-    assert all("level raise" in str(ask(client, line)) for line in ("WAIT 2 0", "WAITAOF 1 0 0", "BGSAVE"))
-    assert persistence(client)["rdb_changes_since_last_save"] != "0"
-    assert cluster.count_sent(QUESTIONS) == 0
 
 
 @pytest.mark.extended

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.values.batch_steps import BATCH_HOLD_MS_MAX
 from quorate.values.requests import ForwardPut
@@ -322,11 +321,3 @@ def test_a_commit_is_refused_if_its_bucket_has_changed_to_consensus() -> None:
     cluster.before_commit(client, lambda: operator.call("KV.BUCKET", "b", "conflicts=none"))
     reply = client.reply()
     assert operator.call("GET", KEY) == (b"2" if reply == [1, 2] else None)
-
-
-def test_the_previous_level_sends_no_batch() -> None:
-    cluster = Cluster(level=LEVEL_0_16)
-    client = cluster.client(cluster.replicas[1])
-    cluster.drops = lambda sender, target, message: isinstance(message, ForwardPut) and message.request.batch
-    assert client.multi([f"INCR {KEY}", f"INCR {KEY}", f"GET {KEY}"]) == [1, 2, b"2"]
-    assert "level" in str(client.call("EVAL", ADD_ONE, 1, KEY))

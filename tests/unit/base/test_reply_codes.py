@@ -1,4 +1,4 @@
-"""An error's code reaches the client whatever its wording, also from another node and at feature level 15."""
+"""An error's code reaches the client whatever its wording, also from another node."""
 
 import json
 
@@ -6,18 +6,10 @@ import pytest
 
 from quorate.api.http.problems import problem_of_failure
 from quorate.api.resp import replies
-from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
-from quorate.base.feature_level import LEVEL_0_16, LEVEL_0_17
 from quorate.base.limits import ERROR_REPLY_BYTES_MAX, SIBLINGS_MAX
-from quorate.base.reply_codes import ReplyCode, code_of, split_code, word_of
+from quorate.base.reply_codes import ReplyCode, split_code, word_of
 from quorate.client.wire.protocol import failure_of_error
-from quorate.metadata.plans.removal_advice import MAY_BE_CUT_OFF
-from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
-from quorate.metadata.users import NOT_ADMIN_SUFFIX
-from quorate.values.collections.members import READ_TOO_LARGE_ERROR, TOO_LARGE_FOR_ONE_VALUE
-from quorate.values.elements.changes import NOT_CONTINUED_ERROR
-from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import session_of
 from tests.support.protocols.resp_session import Session
@@ -47,31 +39,10 @@ def test_an_internal_code_and_an_error_of_redis_get_no_ending():
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("level", [LEVEL_0_16, LEVEL_0_17])
-def test_a_code_passes_between_nodes_only_at_the_level_that_has_it(level):
-    cluster = SmallCluster(size=4, level=level)
+def test_a_code_passes_between_nodes():
+    cluster = SmallCluster(size=4)
     client = session_of(cluster, 1)
-    sent = set()
     for key in range(12):  # Node 1 forwards some of these.
         for _ in range(SIBLINGS_MAX + 1):
             reply = client.call("KV.PUT", f"b:{key}", "v", "CTX", "")
         assert failure_of_error(str(reply)).code == ReplyCode.SIBLING_LIMIT
-        sent.add("; code=" in str(reply))
-    assert sent == ({True} if level == LEVEL_0_17 else {True, False})
-
-
-@pytest.mark.parametrize(
-    ("message", "code"),
-    [
-        (NOT_CONTINUED_ERROR, ReplyCode.COLLECTION_REPLACED),
-        (OUTCOME_FORGOTTEN_ERROR, ReplyCode.UNTRACEABLE),
-        (TOO_LARGE_FOR_ONE_VALUE, ReplyCode.COLLECTION_TOO_LARGE),
-        (READ_TOO_LARGE_ERROR, ReplyCode.READ_TOO_LARGE),
-        (f"{PLAN_RUNNING_TEXT} p1", ReplyCode.PLAN_IN_PROGRESS),
-        (f"the nodes in eu {MAY_BE_CUT_OFF}", ReplyCode.MAY_BE_CUT_OFF),
-        (f"user 'ann'{NOT_ADMIN_SUFFIX}", ReplyCode.NOT_ADMIN),
-        ("no such key", None),
-    ],
-)
-def test_messages_keep_the_phrases_that_level_15_needs(message, code):
-    assert code_of(CallerError(f"KV.PUT failed. n1: {message} (no answer from n3)")) is code

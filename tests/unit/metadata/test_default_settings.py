@@ -1,14 +1,14 @@
-"""New clusters have the safe defaults, and old ones get them with the feature level."""
+"""New clusters have the safe defaults, and old ones get them when they migrate."""
 
 from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
 
-from quorate.base.feature_level import LEVEL_0_15, LEVEL_0_16, LEVEL_0_17
+from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_16, LEVEL_0_17
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.store import Admin
-from quorate.metadata.contents import encode_metadata
+from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.default_settings import raised_to, safer_defaults
 from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from tests.support.clusters.membership_cluster import MembershipCluster
@@ -56,10 +56,18 @@ def test_a_redis_cluster_with_a_memory_limit_acknowledges_a_write_only_after_a_s
     assert not client.has_reply()
 
 
-@pytest.mark.parametrize(("as_redis", "digest"), [(False, 9096895682607474288), (True, 2841072712587101421)])
-def test_the_first_ring_of_an_older_cluster_keeps_its_bytes(as_redis, digest):
-    """The digests are those that 0.16.0 computes. Each founder encodes this ring from its cluster file."""
-    assert encode_metadata(founded(LEVEL_0_16, as_redis), 0).id.digest == digest
+@pytest.mark.parametrize(
+    ("level", "as_redis", "digest"),
+    [
+        (LEVEL_0_16, False, 9096895682607474288),
+        (LEVEL_0_16, True, 2841072712587101421),
+        (LEVEL_0_17, False, 15906814335095930040),
+        (LEVEL_0_17, True, 16349488692482140237),
+    ],
+)
+def test_the_first_ring_of_an_older_cluster_keeps_its_bytes(level, as_redis, digest):
+    """The digests are those that the level's release computes. Each founder encodes this ring from its cluster file."""
+    assert encode_metadata(founded(level, as_redis), 0).id.digest == digest
 
 
 @pytest.mark.parametrize(
@@ -71,19 +79,19 @@ def test_the_first_ring_of_an_older_cluster_keeps_its_bytes(as_redis, digest):
     ],
     ids=str,
 )
-def test_raising_the_level_announces_and_sets_the_safe_defaults(origin):
+def test_a_migration_sets_the_safe_defaults(origin):
     cluster = MembershipCluster(**origin)
-    set_bucket(cluster, b"own", durability="os", read_lease="true", undo="5")
-    set_bucket(cluster, b"other", ttl="60")
-    before = safety_on_all_nodes(cluster, DEFAULTS)
-    assert before["durability"] == "os"
-    announced = cluster.call(cluster.nodes[2].admin.levels.show).document["defaults_after_raise"]
-    assert announced == {name: str(value).lower() for name, value in SAFE.items() if before[name] != value}
+    assert decode_ring_value(cluster.founding).buckets.properties(DEFAULTS).durability == "os"
+    cluster.run_until(lambda: all(node.level() == FEATURE_LEVEL_MIN for node in cluster.nodes.values()))
+    assert safety_on_all_nodes(cluster, b"new") == SAFE
 
-    assert "defaults_after_raise" not in cluster.call(cluster.nodes[1].admin.levels.raise_level).document
-    cluster.world.run(50)
-    assert safety_on_all_nodes(cluster, b"new") == safety_on_all_nodes(cluster, b"other") == SAFE
-    assert safety_on_all_nodes(cluster, b"own") == {"durability": "os", "read_lease": True, "undo": 5}
+
+def test_the_safe_defaults_leave_the_settings_of_buckets():
+    old = founded(LEVEL_0_16, as_redis=True)
+    buckets = old.buckets.changed(b"own", {"durability": "os", "read_lease": "true", "undo": "5"})
+    raised = raised_to(replace(old, buckets=buckets.changed(b"other", {"ttl": "60"})), FEATURE_LEVEL_MIN).buckets
+    assert safety_of(raised.properties(b"other")) == SAFE
+    assert safety_of(raised.properties(b"own")) == {"durability": "os", "read_lease": True, "undo": 5}
 
 
 def test_raising_the_level_keeps_the_defaults_that_an_operator_chose():
@@ -100,11 +108,6 @@ def test_the_lease_of_a_former_redis_cluster_is_turned_off_too():
 def test_a_lease_that_is_chosen_after_the_upgrade_stays():
     chosen = with_defaults(raised_to(founded(LEVEL_0_16, as_redis=True), LEVEL_0_17), read_lease=True)
     assert raised_to(chosen, LEVEL_0_17).buckets == chosen.buckets
-
-
-def test_a_lower_level_changes_no_default():
-    old = founded(LEVEL_0_15, as_redis=True)
-    assert raised_to(old, LEVEL_0_16).buckets == old.buckets
 
 
 @pytest.mark.parametrize("is_upgraded", [False, True])

@@ -22,7 +22,7 @@ from quorate.base.errors import CallerError, Forbidden
 from quorate.base.keyspace import split_name
 from quorate.base.reply_codes import ReplyCode
 from quorate.data.rights import Need, require, require_flush
-from quorate.metadata.users import NOT_ADMIN_SUFFIX, Account
+from quorate.metadata.users import Account
 
 ARGUMENT_BYTES_SHOWN: Final = 128
 MANY_KEYS: Final = 1_024
@@ -64,7 +64,7 @@ def check_rights(
             return Denial(str(error), command.name)
     for need, buckets in _required_rights(command, arguments, database, names):
         if need is Need.ADMIN or need is Need.ACTION:
-            text = f"user '{account.name}'{NOT_ADMIN_SUFFIX}, and '{command.name}' with these arguments is for admins"
+            text = f"user '{account.name}' is no admin, and '{command.name}' with these arguments is for admins"
             return Denial(text, command.name, ReplyCode.NOT_ADMIN)
         for bucket in dict.fromkeys(buckets):
             try:

@@ -3,24 +3,13 @@ upgrade."""
 
 from __future__ import annotations
 
-from typing import Final
-
 import click
 
 from quorate.cli.common.options import check_can_confirm, confirm, yes_option
-from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.connections.running_jobs import watch_jobs
 from quorate.cli.output.hosts import names_by_host
-from quorate.cli.output.tables import names_text, show_document, show_line, show_message
+from quorate.cli.output.tables import names_text, show_document, show_line
 from quorate.interface.calls.members import Levels, RaiseLevel, ShowLevel
-from quorate.interface.index_queries import BUILD_TASK
-
-_EFFECTS: Final = {
-    "durability": "a write is acknowledged once it is on disk, so it survives a power failure",
-    "read_lease": "a leader confirms each read with a majority, so a stopped clock cannot make it stale",
-    "undo": "a flush or deletion can be undone for an hour, and keeps its disk space until then",
-}
 
 
 @click.group("level", epilog="\b\nExamples:\n  quorate level show\n  quorate level raise")
@@ -42,18 +31,11 @@ def raise_command(yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Raise the feature level to the highest that all members support.
 
     Run it when all nodes are upgraded and up. Afterwards they use the formats of the new version, and cannot go back to
-    the old one. If the new level changes the defaults of buckets, this prints the changes first. It waits for
-    indexes that are being built. Safe to run repeatedly, under load.
+    the old one. Safe to run repeatedly, under load.
     """
     check_can_confirm(yes, as_json)
-    before = cluster.call(ShowLevel())
-    for line in _default_change_lines(before):
-        show_message(line, err=as_json)
     if not yes:
         confirm("Nodes cannot go back to an older version afterwards. Continue?")
-    if all(level is not None and level > before.feature_level for level in before.supported.values()):
-        with ClusterLink(*cluster) as link:
-            watch_jobs(link, BUILD_TASK)
     show_document(cluster.call(RaiseLevel()), as_json, _print_levels)
 
 
@@ -65,15 +47,3 @@ def _print_levels(document: Levels) -> None:
     for level, names in members.items():
         hosts = names_by_host(names, list(document.supported))
         show_line(f"{names_text(hosts)}: {'no answer' if level is None else f'up to level {level}'}")
-    for line in _default_change_lines(document):
-        show_line(line)
-
-
-def _default_change_lines(document: Levels) -> list[str]:
-    changes = document.defaults_after_raise
-    if not changes:
-        return []
-    return [
-        "Raising the level changes these defaults. Buckets keep their own settings.",
-        *(f"  {name}={value}: {_EFFECTS.get(name, 'see the changelog')}" for name, value in changes.items()),
-    ]

@@ -153,7 +153,7 @@ class PruneBackups(_BackupCall[PrunedBackups]):
     """Remove the backups before the latest good ones. `good_id` has just been made.
 
     Backups after `since_id` stay, and do not count. With `usable`, the new backup may lack writes of buckets that
-    tolerate no lost host. Both need feature level 16.
+    tolerate no lost host.
     """
 
     syntax = "KV.BACKUP PRUNE folder keep good_id [SINCE since_id] [USABLE]"

@@ -133,11 +133,10 @@ class ForgetSpare(AdminCall[AutoReplaceDocument]):
     spare: Annotated[str, Argument(_parse_spare)]
 
 
-class Levels(Admin, frozen=True, omit_defaults=True):
+class Levels(Admin, frozen=True):
     feature_level: int
     supported: dict[str, int | None]
     """The highest level that each member supports, or null if it did not answer."""
-    defaults_after_raise: dict[str, str] = {}
 
 
 class ShowLevel(AdminCall[Levels]):

@@ -10,15 +10,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Final
 
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
 from quorate.metadata.placement.regions import format_region, members_by_region
 from quorate.metadata.workers import named_hosts
-
-MAY_BE_CUT_OFF: Final = "may only be cut off"
-"""Part of the refusal of a change for which a whole region is missing. The command line then asks no other member."""
 
 
 def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[int], may_plan: bool = True) -> str:

@@ -36,7 +36,6 @@ from quorate.metadata.plans.region_changes import is_renaming, with_deciding_reg
 from quorate.metadata.size_limits import is_in_database
 from quorate.metadata.workers import named_hosts
 
-PLAN_RUNNING_TEXT = "n, r and w cannot be changed while plan"
 """The start of the error message for a change that must wait until the running plan has ended."""
 
 
@@ -213,7 +212,8 @@ def check_during_conversion(present: ClusterMetadata, buckets: BucketTable) -> N
 
 def _plan_running_error(plan: str, more: str = "") -> CallerError:
     return CodedError(
-        f"{more}{PLAN_RUNNING_TEXT} {plan} is in progress: wait until `quorate transfers` shows none, or abort it",
+        f"{more}n, r and w cannot be changed while plan {plan} is in progress: wait until `quorate transfers` shows "
+        "none, or abort it",
         Code.PLAN_IN_PROGRESS,
     )
 

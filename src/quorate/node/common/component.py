@@ -6,7 +6,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
+from quorate.base.failure import Failure, error_code
 from quorate.interface.calls.call import Reply as Reply  # noqa: PLC0414
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
@@ -34,6 +34,6 @@ def run_command[R](command: Coroutine[Any, Any, R | Failure], reply: Reply[R]) -
         try:
             return await command
         except CallerError as error:
-            return Failure("caller", str(error))
+            return Failure("caller", str(error), code=error_code(error))
 
     run(result(), reply)

@@ -49,7 +49,6 @@ _decode_attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
 class Arrays(Enum):
     """Which arrays give terms for their elements."""
 
-    NONE = auto()
     SHORT = auto()
     """Those that are not oversized."""
     ALL = auto()
@@ -118,7 +117,7 @@ def _terms_of_documents(index: Index, documents: list[dict[str, msgspec.Raw]], a
                     terms.add(term)
             elif not (text := _raw_field(index, document)).startswith(b"["):
                 _add_scalar(terms, index, text)
-            elif arrays is not Arrays.NONE:
+            else:
                 _add_elements(terms, index, text, arrays)
         except _FIELD_ERRORS:
             continue  # The field is absent or has another type.

@@ -168,9 +168,8 @@ class Cluster:
         """True if the workload should raise the feature level while it runs."""
         self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX - self.upgrades
 
-        self.syncs_commits = may_be_old and self.streams.stream("founding").chance(0.25)
-        """True if the cluster stands for one that was created before 0.13, which syncs every transaction."""
-        founding_level = LEVEL_0_12 if self.syncs_commits else self.level
+        is_old = may_be_old and self.streams.stream("founding").chance(0.25)
+        founding_level = LEVEL_0_12 if is_old else self.level
         if metadata is None:
             members = make_members(nodes, self.layout)
             metadata = new_metadata(CLUSTER_ID, members, self.layout.partitions, as_redis, founding_level)

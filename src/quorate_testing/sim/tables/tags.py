@@ -12,7 +12,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.base.feature_level import LEVEL_0_17
 from quorate.data import indexes
 from quorate.data.fan_out import for_each
 from quorate.data.session import Operation, Session
@@ -89,7 +88,7 @@ class Tags:
         def selected(tags_by_key: dict[bytes, list[str]]) -> list[bytes]:
             return [key for key, tags in tags_by_key.items() if any(_selects(query, tag.encode()) for tag in tags)]
 
-        certain = selected(self._certain) if node.level() >= LEVEL_0_17 else []
+        certain = selected(self._certain)
         untagged = self._written.keys() - self._possible.keys()
         page = await indexes.query(session, node, query)
         found = page.keys

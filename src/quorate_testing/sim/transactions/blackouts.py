@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import split_name
 from quorate_testing.sim.base.fault_kinds import BLACKOUT
 from quorate_testing.sim.faults.context import FaultInstance
@@ -50,14 +49,13 @@ class Blackouts:
         self._is_awaiting_commit = False
 
     def _commits_unsynced(self, keys: Sequence[str]) -> bool:
-        """True if commits follow `durability`, and a ring that is in use gives all these keys the same replicas."""
+        """True if a ring that is in use gives all these keys the same replicas."""
         cluster = self._cluster
         stored = [cluster.locate(*split_name(key.encode())) for key in keys]
         versions = cluster.rings.versions_in_use()
         rings = [ring for ring in cluster.rings.recent() if ring.metadata.ring.version in versions]
         groups = [{frozenset(ring.placement(key).read_replicas) for key in stored} for ring in rings]
-        follows_durability = not cluster.syncs_commits or cluster.rings.newest.metadata.level >= LEVEL_0_17
-        return follows_durability and 1 in map(len, groups)
+        return 1 in map(len, groups)
 
     def on_transaction(self) -> None:
         """Called just before a request on several keys reaches a node."""

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from quorate.base.reply_codes import ReplyCode
 from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.reports.buckets import show_properties
-from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
 from tests.unit.cli.scripted_cluster import ScriptedCluster, encode_json_reply, report_with_plan, report_without_plan
 
 ONE_REPLICA = BucketProperties(n=1, r=1, w=1)
@@ -156,7 +156,7 @@ def test_bucket_set_waits_for_another_change_in_progress_but_fails_on_invalid_in
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.property_replies = [
-        f"{PLAN_RUNNING_TEXT} p is under way",
+        f"plan p is under way; code={ReplyCode.PLAN_IN_PROGRESS}",
         show_properties(THREE_REPLICAS, THREE_REPLICAS).document,
     ]
     cluster.transfers = [report_with_plan(2, "p", joining=[], buckets=[QUORUM_CHANGE]), report_without_plan(3)]

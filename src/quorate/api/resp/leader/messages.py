@@ -37,7 +37,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     announces: bool = False
     """True if the leader must collect keyspace events."""
     has_former_names: bool = False
-    """Unused. It keeps the next field where nodes of 0.16 expect it."""
+    """Unused. It keeps the next field where nodes of 0.17 expect it."""
     libraries: bytes = b""
     """For FCALL, the ids of the functions' libraries as looked up by the client's node, one after the other."""
     client: int = 0
@@ -61,7 +61,7 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     """True if a watched key has changed."""
     events: list[tuple[Key, list[Event]]] = []
     published: list[tuple[bytes, bytes, bool]] = []
-    """Always empty. It keeps the next field where nodes of 0.16 expect it."""
+    """Always empty. It keeps the next field where nodes of 0.17 expect it."""
     deliveries: bytes = b""
     """The entries that an XREADGROUP has delivered, as JSON, because stream ids exceed MessagePack's 64-bit
     integers."""

@@ -1,4 +1,4 @@
-"""The messages of the history. They need feature level 15, as the history does."""
+"""The messages of the history."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from quorate.metadata.paxos.ledger import Memory
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import format_region, members_by_region
 from quorate.metadata.plans.advance import members_blocking_plan
-from quorate.metadata.plans.removal_advice import MAY_BE_CUT_OFF, names_for_command, removal
+from quorate.metadata.plans.removal_advice import names_for_command, removal
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
@@ -86,7 +86,7 @@ def _cut_advice(view: NodeView, away: Collection[int]) -> str:
         return ""
     names = " and ".join(map(format_region, silent))
     return (
-        f"The nodes in {names} {MAY_BE_CUT_OFF}, and still serve clients. Restore the link, and try again. If they "
+        f"The nodes in {names} may only be cut off, and still serve clients. Restore the link, and try again. If they "
         f"are lost for good, follow {_LOST_REGION_STEPS}"
     )
 

@@ -28,7 +28,7 @@ class PartitionSizesAsk(PeerMessage, frozen=True, tag=244):
     replies = (PartitionSizesReply,)
 
 
-# The questions behind WAIT and SAVE (`node.upkeep.durability`). They need feature level 16.
+# The questions behind WAIT and SAVE (`node.upkeep.durability`).
 
 
 class Settled(PeerMessage, frozen=True, tag=213):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.common.parts.median_time import Reading, corrected_offset_ms, median_of
@@ -100,9 +99,8 @@ def test_a_node_keeps_its_correction_while_its_peers_are_away(away: list[int]) -
 
 
 @pytest.mark.parametrize("skew_ms", [40_000, -40_000, 3 * YEAR_MS, -3 * YEAR_MS])
-@pytest.mark.parametrize("level", [LEVEL_0_17 - 1, LEVEL_0_17])
-def test_a_node_that_starts_with_a_wrong_clock_serves_nothing_by_it(skew_ms: int, level: int) -> None:
-    cluster = started_cluster(level=level)
+def test_a_node_that_starts_with_a_wrong_clock_serves_nothing_by_it(skew_ms: int) -> None:
+    cluster = started_cluster()
     assert all(take_locks(cluster, 1))
     cluster.holds = lambda sender, target, message: {sender, target} == {2, 3}
     restart(cluster, 3, skew_ms)

@@ -12,7 +12,7 @@ from hiredis import ReplyError
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
-from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, LEVEL_0_16, LEVEL_0_17
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
 from quorate.base.read_only import Cause
@@ -45,13 +45,13 @@ def test_transactions_commit_in_a_bucket_that_was_deleted_before():
 
 
 def test_transactions_that_wait_for_the_same_key_share_a_commit():
-    cluster = group_cluster(is_upgraded=True, level=LEVEL_0_16)
+    cluster = group_cluster(durability="fsync")
     cluster.run_here(2)
     clients = [cluster.client(2) for _ in range(9)]
     for number, client in enumerate(clients):
         client.send_multi([("SET", f"b:own{number}", 1), ("INCR", "b:x")])
     assert [client.reply()[1] for client in clients] == list(range(1, 10))
-    assert cluster.count_sent(ForwardReply) == 2
+    assert cluster.count_sent(Accept) == 2
 
 
 def test_an_idle_group_sends_nothing_and_keeps_no_entries():
@@ -191,19 +191,11 @@ def test_a_node_can_join_while_most_voters_of_a_group_have_full_disks():
 
 
 @pytest.mark.parametrize(
-    ("is_upgraded", "level", "bucket", "waits"),
-    [
-        (False, LEVEL_0_17, "c", False),
-        (False, LEVEL_0_17, "synced", True),
-        (True, LEVEL_0_17, "dynamodb.orders", False),
-        (False, LEVEL_0_16, "c", False),
-        (False, LEVEL_0_16, "dynamodb.orders", True),
-        (True, LEVEL_0_16, "c", True),
-    ],
+    ("is_upgraded", "bucket", "waits"), [(False, "c", False), (False, "synced", True), (True, "dynamodb.orders", False)]
 )
-def test_which_transactions_of_one_entry_wait_for_a_sync(is_upgraded, level, bucket, waits):
+def test_which_transactions_of_one_entry_wait_for_a_sync(is_upgraded, bucket, waits):
     """The cluster's default is `durability=os`."""
-    cluster = group_cluster(is_upgraded=is_upgraded, level=level)
+    cluster = group_cluster(is_upgraded=is_upgraded)
     client = cluster.client(2)
     client.call("KV.BUCKET", "synced", "durability=fsync")
     assert client.call("MSET", "b:x", 1, f"{bucket}:y", 1) == b"OK"
@@ -216,7 +208,10 @@ def test_which_transactions_of_one_entry_wait_for_a_sync(is_upgraded, level, buc
 
 
 def test_a_slow_sync_delays_only_the_keys_of_its_transaction():
-    cluster = group_cluster(is_upgraded=True, level=LEVEL_0_16)
+    cluster = group_cluster()
+    cluster.client(1).call("KV.BUCKET", "c", "durability=fsync")
+    assert cluster.client(1).call("SET", "d:other", 1) == b"OK"  # The new ring's first entry is synced.
+    cluster.world.run(500)
     for engine in cluster.engines.values():
         engine.held_syncs = []
     waiting = [cluster.client(1), cluster.client(2)]
@@ -435,7 +430,7 @@ def an_isolated_leader_shows_nothing_stale():
 
 
 def a_transaction_is_synced_before_its_reply():
-    cluster = group_cluster(is_upgraded=True, level=LEVEL_0_16)
+    cluster = group_cluster(durability="fsync")
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
     tails = [node.storage.tails.of(GROUP) for node in cluster.nodes.values()]
     assert sum(tail.synced == tails[0].last for tail in tails) >= 2
@@ -450,7 +445,7 @@ def an_undecided_write_stays_out_of_storage():
 
 
 def an_entry_stays_until_a_majority_has_applied_it():
-    cluster = group_cluster(is_upgraded=True, level=LEVEL_0_16)
+    cluster = group_cluster(durability="fsync")
     cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
     assert cluster.client(1).call("MSET", "b:new", 1, "c:y", 1) == b"OK"
     cluster.drops = lambda sender, target, message: isinstance(message, Accept)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import PutResult
 from quorate.replica.registers.messages import Accepted, LeaderSynced
@@ -65,14 +64,13 @@ def test_a_reply_before_the_followers_sync_is_caught():
         an_early_reply_needs_both_syncs()
 
 
-@pytest.mark.parametrize(("level", "early", "late"), [({}, 1, 0), ({"level": LEVEL_0_16}, 0, 1)])
-def test_the_leader_sends_a_reply_once_in_a_form_that_the_level_allows(level, early, late):
-    cluster = cluster_with_held_syncs(**level)
+def test_the_leader_sends_a_reply_once():
+    cluster = cluster_with_held_syncs()
     replies = put_at_follower(cluster)
     end_syncs(cluster, 1)
     end_syncs(cluster, 2)
     assert is_done(replies)
-    assert (count_sent(cluster, LeaderSynced), count_sent(cluster, ForwardReply)) == (early, late)
+    assert (count_sent(cluster, LeaderSynced), count_sent(cluster, ForwardReply)) == (1, 0)
 
 
 @pytest.mark.parametrize("fails", [False, True])

@@ -10,11 +10,8 @@ from typing import Any
 import pytest
 from hiredis import ReplyError
 
-from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.data import indexes
-from quorate.interface.calls.members import Levels
-from quorate.node.queries.indexes import backfill, entries, replica
+from quorate.node.queries.indexes import entries, replica
 from quorate.node.queries.indexes.builds import DONE_POSITION, IndexBuild
 from quorate.values.indexes import terms
 from quorate.values.indexes.declarations import ELEMENTS_MAX
@@ -99,14 +96,11 @@ def test_a_query_is_refused_or_marked_if_the_oversized_arrays_are_too_large(monk
 
 @contextmanager
 def as_release_0_16() -> Iterator[None]:
+    progress_rows = IndexBuild.progress_rows
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(terms, "_add_elements", lambda *arguments: None)
+        patch.setattr(IndexBuild, "progress_rows", lambda build: progress_rows(build)[:1])
         yield
-
-
-def raise_level(cluster: MembershipCluster) -> None:
-    assert isinstance(cluster.call(cluster.nodes[1].admin.levels.raise_level), Levels)
-    cluster.world.run(1_000)
 
 
 def restart_without_scan(cluster: MembershipCluster, number: int) -> None:
@@ -119,12 +113,10 @@ def restart_without_scan(cluster: MembershipCluster, number: int) -> None:
 @pytest.mark.sources
 def test_an_index_of_0_16_finds_its_arrays_once_enough_replicas_have_scanned_them() -> None:
     with as_release_0_16():
-        cluster = indexed({"x": ["red"], "y": "red"}, level=LEVEL_0_16)
+        cluster = indexed({"x": ["red"], "y": "red"})
         cluster.world.run(100)
     for number in cluster.running():
         restart_without_scan(cluster, number)
-    assert list_indexes(cluster)[0]["state"] == "ready"
-    raise_level(cluster)
     assert list_indexes(cluster)[0]["state"] == "building"
     for number in (1, 2):
         assert isinstance(call(cluster, "KV.QUERY", "b", "n", "EQ", "red"), ReplyError)
@@ -134,40 +126,6 @@ def test_an_index_of_0_16_finds_its_arrays_once_enough_replicas_have_scanned_the
         cluster.world.run(3_000)
     for number in cluster.running():
         assert query_all_pages(cluster, "EQ", "red", node=number) == ["x", "y"]
-
-
-@pytest.mark.sources
-@pytest.mark.parametrize("scanning", [1, 2])
-def test_the_level_is_not_raised_during_the_scan_for_arrays(scanning: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    arrays = {f"x{number}": ["red"] for number in range(8)}
-    cluster = indexed({**arrays, "y": "red"}, level=LEVEL_0_16)
-    monkeypatch.setattr(backfill, "SCAN_CHUNK_RECORDS", 2)
-    monkeypatch.setattr(backfill.ScanSlice, "rest_ms", lambda _: 1_000)
-    cluster.kill(scanning)
-    cluster.come_back(scanning)
-    jobs = cluster.nodes[scanning].ports.tasks.jobs
-    cluster.run_until(lambda: any(job.name == "index-build" for job in jobs.report()), "the scan has begun")
-    refused = cluster.call(cluster.nodes[1].admin.levels.raise_level)
-    assert isinstance(refused, Failure) and f"built on n{scanning}." in refused.message
-    assert query_all_pages(cluster, "EQ", "red") == ["y"]
-    monkeypatch.undo()
-    cluster.run_until(lambda: not jobs.report(), "the scan has ended")
-    raise_level(cluster)
-    assert query_all_pages(cluster, "EQ", "red") == [*arrays, "y"]
-
-
-def test_the_scan_for_arrays_is_repeated_only_while_a_node_could_return_to_0_16() -> None:
-    def build_after_restart() -> IndexBuild:
-        restart_without_scan(cluster, 1)
-        (build,) = cluster.nodes[1].indexes._index_entries.builds.values()
-        return build
-
-    cluster = indexed({"x": ["red"]}, size=1, level=LEVEL_0_16)
-    assert build_after_restart().position != DONE_POSITION
-    cluster.kill(1)
-    cluster.come_back(1)
-    cluster.world.run(3_000)
-    assert query_all_pages(cluster, "EQ", "red") == [], "queries ignore arrays, as those of 0.16 do"
-    raise_level(cluster)
-    assert build_after_restart().position == DONE_POSITION
-    assert query_all_pages(cluster, "EQ", "red") == ["x"]
+    restart_without_scan(cluster, 1)
+    (build,) = cluster.nodes[1].indexes._index_entries.builds.values()
+    assert build.position == DONE_POSITION, "the scan is not repeated"

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from hiredis import ReplyError
 
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.node.queries.indexes import collector, replica
 from quorate.node.queries.indexes.messages import CollectAsk, IndexAsk, IndexReply
 from tests.support.clusters.conversion_cluster import converted_cluster
@@ -55,12 +54,6 @@ def test_the_workers_of_a_host_share_rounds() -> None:
     query_together(cluster, [1, 2] * 10)
     assert {sender for sender, _ in asks(cluster)} == {1}
     assert len(asks(cluster)) <= 3 * 4
-
-
-def test_nothing_is_shared_below_level_16() -> None:
-    cluster = filled(6, names=WORKERS, level=LEVEL_0_16)
-    query_together(cluster, [1, 2] * 3)
-    assert not cluster.count_sent(CollectAsk) and not any(ask.further for _, ask in asks(cluster))
 
 
 def test_the_spellings_of_a_number_share_one_request() -> None:

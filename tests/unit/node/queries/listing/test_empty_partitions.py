@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16, LEVEL_0_17
 from quorate.interface.store import KeysRequest
 from quorate.node.queries.listing.messages import OccupiedRoots, RootsAsk, RootsReply, Scan
 from tests.support.clusters.small_cluster import SmallCluster
@@ -68,12 +67,9 @@ def test_a_key_that_seemed_expired_is_listed_again_after_the_clock_is_corrected(
     assert list_all_keys(cluster) == [b"k"]
 
 
-@pytest.mark.parametrize(
-    ("level", "count", "kind"),
-    [(LEVEL_0_17, 3, OccupiedRoots), (LEVEL_0_17, 40, RootsReply), (LEVEL_0_16, 3, RootsReply)],
-)
-def test_replicas_with_few_keys_send_only_the_roots_of_their_partitions(level, count, kind):
-    cluster, keys = SmallCluster(partitions=128, level=level), sorted(b"%d" % number for number in range(count))
+@pytest.mark.parametrize(("count", "kind"), [(3, OccupiedRoots), (40, RootsReply)])
+def test_replicas_with_few_keys_send_only_the_roots_of_their_partitions(count, kind):
+    cluster, keys = SmallCluster(partitions=128), sorted(b"%d" % number for number in range(count))
     for key in keys:
         cluster.put(1, key, b"v")
     assert list_all_keys(cluster) == keys

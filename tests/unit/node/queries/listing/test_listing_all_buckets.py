@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16, LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.node.queries.listing.messages import Scan, ScanReply
@@ -82,19 +81,15 @@ def test_a_listing_fails_instead_of_omitting_a_key_whose_only_replica_is_down(cl
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("level", [LEVEL_0_16, LEVEL_0_17])
 @pytest.mark.parametrize(("pattern", "names"), [("*", [b"a:k", b"zzzzzzzzzzzz:k"]), ("z*", [b"zzzzzzzzzzzz:k"])])
-def test_replicas_jump_over_the_buckets_that_are_left_out(level: int, pattern: str, names: list[bytes]) -> None:
-    cluster = SmallCluster(partitions=128, level=level)
+def test_replicas_jump_over_the_buckets_that_are_left_out(pattern: str, names: list[bytes]) -> None:
+    cluster = SmallCluster(partitions=128)
     for name in ["a:k", "zzzzzzzzzzzz:k", *[f"redis-db-1:{number}" for number in range(300)]]:
         call(cluster, "SET", name, "v")
     cluster.world.run(100)
     cluster.sent.clear()
     assert sorted(call(cluster, "KEYS", pattern)) == names
     scans = [message for _, _, message in cluster.sent if isinstance(message, Scan)]
-    if level < LEVEL_0_17:
-        assert scans and all(scan.buckets is None for scan in scans)
-        return
     replies = [message for _, _, message in cluster.sent if isinstance(message, ScanReply)]
     assert sum(len(scan.positions) for scan in scans) == len(names)
     assert sum(len(scanned.keys) for reply in replies for scanned in reply.partitions) == len(names)

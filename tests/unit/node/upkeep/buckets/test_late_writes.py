@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.feature_level import LEVEL_0_16, LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS, storage_key, stored_bucket
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
@@ -119,9 +118,9 @@ def test_a_bucket_delete_keeps_only_the_later_writes_of_a_cut_off_node(
     assert call(cluster, "GET", "b:replaced") == b"later"
 
 
-def hosts_with_two_workers(hosts: int = 3, level: int = LEVEL_0_17) -> MembershipCluster:
+def hosts_with_two_workers(hosts: int = 3) -> MembershipCluster:
     names = [f"h{host}.{worker}" for host in range(1, hosts + 1) for worker in (1, 2)]
-    return MembershipCluster(len(names), names=names, level=level)
+    return MembershipCluster(len(names), names=names)
 
 
 def test_a_flush_can_be_undone_while_one_host_with_workers_is_down() -> None:
@@ -153,14 +152,11 @@ def test_a_bucket_delete_loses_no_later_write_of_a_cut_off_host_with_workers(con
     assert cluster.values(2, b"before") == []
 
 
-@pytest.mark.parametrize(
-    ("hosts", "level", "n", "away"),
-    [(5, LEVEL_0_17, 3, (8, 9)), (3, LEVEL_0_17, 4, (5, 6)), (3, LEVEL_0_17, 1, (5, 6)), (3, LEVEL_0_16, 3, (5, 6))],
-)
+@pytest.mark.parametrize(("hosts", "n", "away"), [(5, 3, (8, 9)), (3, 4, (5, 6)), (3, 1, (5, 6))])
 def test_a_bucket_delete_is_refused_while_unreachable_workers_could_lose_a_write(
-    hosts: int, level: int, n: int, away: tuple[int, ...]
+    hosts: int, n: int, away: tuple[int, ...]
 ) -> None:
-    cluster = hosts_with_two_workers(hosts, level)
+    cluster = hosts_with_two_workers(hosts)
     admin = cluster.nodes[1].admin
     admin_document(cluster.call(partial(admin.set_bucket, b"b", {"n": str(n)})))
     cluster.until_steady()
