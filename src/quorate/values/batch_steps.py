@@ -43,6 +43,9 @@ class BatchStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     read: KeyState | None = None
     """In a commit, what the batch has read. None in the request that fetches the key."""
     need: BatchNeed = BatchNeed.QUORUM
+    needs_replica: bool = True
+    """True if fallbacks cannot serve the commit, because a command has removed data or has found none
+    (`values.crdt.removals`). Quorate 0.17 ignores this field and does not send it, so the default is the safe value."""
 
 
 def state_of(found: GetResult) -> KeyState:

@@ -62,7 +62,8 @@ class _KeyBatch(Batch):
     workspace_class = KeyWorkspace
     access = Access.UPDATE
     """That of the first transaction. The others have joined it while it waited for the key."""
-    _need = BatchNeed.QUORUM
+    _needs_replicas = False
+    """True if fallbacks alone cannot serve the latest commit."""
 
     async def _attempt_until_committed(self) -> list[object]:
         key = self._keys[0]
@@ -97,8 +98,8 @@ class _KeyBatch(Batch):
                 raise
             # A run that has outlasted its hold needs a longer one.
             hold_ms = min(2 * max(step.hold_ms, int(self._last_run_ms)), BATCH_HOLD_MS_MAX)
-            self._need = workspace.need()
-            step = BatchStep(step.token, hold_ms, state_of(found), self._need)
+            step = BatchStep(step.token, hold_ms, state_of(found), workspace.need(), workspace.needs_replica)
+            self._needs_replicas = step.needs_replica or step.need is not BatchNeed.QUORUM
             result = await self._send(workspace.writes()[0], step)
             if result.done:
                 self._attempts.publish_effects(workspace)
@@ -132,5 +133,5 @@ class _KeyBatch(Batch):
         self._session.store.put(replace(fetch, batch=BatchStep(step.token, 0)), lambda _: None)
 
     def _may_succeed_alone(self, failure: Failure) -> bool:
-        lacks_majority = failure.kind == "unavailable" and self._need is not BatchNeed.QUORUM
-        return lacks_majority or super()._may_succeed_alone(failure)
+        lacks_replicas = failure.kind == "unavailable" and self._needs_replicas
+        return lacks_replicas or super()._may_succeed_alone(failure)

@@ -9,11 +9,13 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.data import events
+from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET, NEVER, expiring_at
 from quorate.interface.store import ExpiryRequest
+from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.elements.changes import DELETE
 from quorate.values.requests import PutRequest
 
@@ -40,12 +42,16 @@ async def run(session: Session, commands: Sequence[Overwrite]) -> list[int]:
     """Run the commands as one multi-put. Returns how many keys each has changed."""
     now_ms = session.now_ms()
     last: dict[Key, PutRequest] = {}
+    deleted_first: list[Key] = []
     for count, command in enumerate(commands, 1):
         if not count % _COMMANDS_PER_STEP:
             await session.pause()
         for step in command.steps:
             key = (step.bucket, step.key)
+            if key not in last and isinstance(step, PutRequest) and step.changes == DELETE:
+                deleted_first.append(key)
             last[key] = _after(last.get(key), step, now_ms)
+    await _require_readable(session, [key for key in deleted_first if last[key].changes != DELETE])
     writes = list(last.values())
     session.hold(sum([len(write.value) for write in writes]))
     existed = dict(zip(last, await many_keys.write_together(session, writes), strict=True))
@@ -65,6 +71,19 @@ async def run(session: Session, commands: Sequence[Overwrite]) -> list[int]:
             changed[-1] += bool(effects)
             session.note(key, effects)
     return changed
+
+
+async def _require_readable(session: Session, keys: list[Key]) -> None:
+    """Fail unless the replicas can tell whether these keys exist. A put goes on without knowing that, but the DEL that
+    it absorbs must report it."""
+    reader = session.fork()
+    reader.account = ADMIN_ACCOUNT  # DEL needs no right to read.
+    reader.adjust(reads_internally=True)
+
+    async def read(key: Key) -> None:
+        await reader.get_before_write(key)
+
+    await for_each(reader, keys, read)
 
 
 def _after(before: PutRequest | None, step: Step, now_ms: int) -> PutRequest:

@@ -226,10 +226,10 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
                 )
                 return len(span)
     entries = await read_range(session, key, chosen, to_write=True)
-    if not entries or not session.coordinates_edits(key) or (isinstance(chosen, Between) and chosen.by_name):
+    if not entries or session.is_register(key):
         return await elements.remove(session, key, SORTED_SET, [member for _, member in entries]) if entries else 0
     # Send the range of scores with each removal, so that a member stays if another client has moved it out of the range
-    # since the read.
+    # since the read. Such a removal also needs a replica, since fallbacks may lack other members of the range.
     bounds = b"".join(map(encode_score, _scores_within(chosen, entries)))
     changes = (Change(REMOVE, SORTED_SET + member, bounds, IF_SCORE_WITHIN) for _, member in entries)
     return (await elements.change(session, key, await slices.collect_in_steps(session, changes))).count(1)
@@ -239,6 +239,8 @@ def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
     """Return the lowest and highest score that the ascending range `chosen` covers, given the `entries` found in it."""
     if isinstance(chosen, ByRank):
         return -inf if chosen.first == 0 else entries[0][0], inf if chosen.last == -1 else entries[-1][0]
+    if chosen.by_name:
+        return -inf, inf
     low, high = cast(float, chosen.low.value), cast(float, chosen.high.value)
     return nextafter(low, inf) if chosen.low.after else low, high if chosen.high.after else nextafter(high, -inf)
 

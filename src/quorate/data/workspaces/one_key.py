@@ -3,11 +3,14 @@
 The commands run on a copy, as in any transaction. But the commit cannot be the copy's final state, because it must
 merge with writes that the batch has not seen. So the workspace records the commands' changes: an increment stays an
 increment, and adding a member again still wins over a concurrent removal.
+
+It also records which nodes each command would need alone. The commit's changes do not show that: a read leaves no
+change, and a later command can cancel an earlier one's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
@@ -24,6 +27,7 @@ from quorate.data.workspaces.workspace import RerunState, Workspace
 from quorate.dynamo.requests import GetRequest, GetResult, Outcome, PutResult
 from quorate.interface.store import KeyStore
 from quorate.values.batch_steps import BatchNeed
+from quorate.values.crdt.removals import is_removal, is_targeted, misses_target
 from quorate.values.elements.changes import (
     ADD,
     ASSIGN,
@@ -42,6 +46,7 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.values.expiry.key_epochs import has_live_value
+from quorate.values.leased_writes import may_read_and_reset
 from quorate.values.requests import PutRequest
 from quorate.values.versions.conflicts import must_be_merged, siblings_error
 
@@ -62,6 +67,8 @@ class KeyWorkspace(Workspace):
         self._key = next(iter(reads))
         self._found = reads[self._key]
         self._need = BatchNeed.QUORUM
+        self.needs_replica = False
+        """True once a command has done what fallbacks alone cannot (`BatchStep.needs_replica`)."""
         self._has_used_read = False
         """True once a command's result may depend on the value that was read."""
         self.replacement: tuple[Change, ...] = ()
@@ -88,10 +95,17 @@ class KeyWorkspace(Workspace):
     def savepoint(self) -> AbstractContextManager[None]:
         return _Savepoint(self, super().savepoint())
 
+    def preparing(self, request: PutRequest) -> Iterator[object]:
+        needs_replica = self.needs_replica
+        yield from super().preparing(request)
+        self.needs_replica = needs_replica  # No reply depends on that read.
+
     def apply(self, request: GetRequest | PutRequest) -> Any:
         if not self.replacement and (type(request) is not PutRequest or request.changes or request.condition):
             self._has_used_read = True
         result = super().apply(request)
+        if type(result) is GetResult and not result.found:
+            self.needs_replica = True
         siblings = self._found.siblings
         if type(result) is GetResult and result.siblings and not self.replacement and must_be_merged(siblings):
             # The copy keeps only the latest sibling, but a command must meet the conflict as it would alone.
@@ -104,15 +118,35 @@ class KeyWorkspace(Workspace):
         if returns_string and not self.replacement and must_be_merged(self._found.siblings):
             raise siblings_error()  # The copy follows the rules of `conflicts=none`, which has no such check.
         result = super()._apply_put(before, request)
-        if type(result) is not PutResult or not result.done:
+        if type(result) is not PutResult:
+            return result
+        self.needs_replica = self.needs_replica or self._needs_replica_alone(request, result)
+        if not result.done:
             return result
         if before.written and not self._lives(before) and self._lives(self._drafts[self._key]):
+            if self.replacement:  # An expired string of this batch has replaced the old value.
+                self.needs_replica = True
             self._replace(DELETE)  # The key's TTL has ended with its last member.
         if not request.changes:
             self._record_whole_value(request)
         for place, change in enumerate(request.changes):
             self._record_change(change, result.outcomes[place])
         return result
+
+    def _needs_replica_alone(self, request: PutRequest, result: PutResult) -> bool:
+        changes = request.changes
+        if changes and may_read_and_reset(changes):
+            return not result.done or result.outcomes[0] is None
+        if not is_removal(request):
+            return False
+        if not (changes and result.done and is_targeted(changes)):
+            return True
+        if changes[0].name != EXPIRY:
+            return misses_target(changes, result.outcomes)
+        after = self._drafts[self._key].read(request.key, self._now_ms)
+        is_string = bool(after.siblings) and after.siblings[-1].content_type != NUMBER_TYPE
+        # A TTL after SET is a put with that TTL.
+        return not after.found or (is_string and not self._delete_so_far())
 
     def _lives(self, draft: Draft) -> bool:
         return draft.record is not None and has_live_value(draft.record, self._now_ms)
@@ -136,7 +170,7 @@ class KeyWorkspace(Workspace):
 
     def _record_change(self, change: Change, outcome: Outcome) -> None:
         action = change.action
-        if change.conditions:
+        if change.conditions and action != REMOVE:
             self._raise_need(BatchNeed.MAJORITY)
         if action == POP or (action == EXCHANGE and (change.value is None or self._has_read_counter())):
             self._raise_need(BatchNeed.FIRST_REGION)
@@ -146,11 +180,15 @@ class KeyWorkspace(Workspace):
             self._replace((*self._delete_so_far(), change))
         elif action not in GUARDS and not (change.conditions and outcome is None):
             # The conditions are met, and the commit checks that nothing has changed since.
-            self.edits.append(Change(REMOVE if action == POP else action, change.name, change.value))
+            is_removed = action in (POP, REMOVE)
+            self.edits.append(Change(REMOVE, change.name) if is_removed else Change(action, change.name, change.value))
 
     def _has_read_counter(self) -> bool:
+        if self.replacement:
+            return False
         siblings = self._found.siblings
-        return not self.replacement and bool(siblings) and siblings[-1].content_type == NUMBER_TYPE
+        was_counter = bool(siblings) and siblings[-1].content_type == NUMBER_TYPE
+        return was_counter or any(one.action == ADD for one in self.edits)
 
     def _delete_so_far(self) -> tuple[Change, ...]:
         return DELETE if self.replacement[:1] == DELETE else ()

@@ -3,7 +3,8 @@
 A write replaces only the versions on the nodes that store it. If only fallbacks store a new value, it later becomes a
 sibling of the old value, and hides the old value from readers, even after the new value has expired
 (`Sibling.hides_older`). But a removal leaves no value that could hide the old one. So a removal that reaches no replica
-is refused, unless its context covers the old value.
+is refused, unless its context covers the old value. Replacing a key with a collection is a removal too, because the old
+members would merge with the new ones.
 
 One replica that holds the key is enough, so both sides of a partition stay writable. Writes that this replica has not
 received count as concurrent. A replica without the key may have missed the value, so more replicas are then needed
@@ -22,7 +23,6 @@ from typing import Final
 
 from quorate.dynamo.versions.actor import member_of
 from quorate.values.elements.changes import (
-    ADOPT,
     CLEAR,
     EXCHANGE,
     POP,
@@ -31,6 +31,7 @@ from quorate.values.elements.changes import (
     REQUIRE_CONTINUED,
     REQUIRE_TYPE,
     REQUIRE_UNCHANGED,
+    SAVE_STRING,
     WITHDRAW,
     Change,
 )
@@ -38,7 +39,8 @@ from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
 
 NEEDS_REPLICA_ERROR: Final = (
-    "too few of this key's replicas can be reached to remove values or change a TTL. Check `quorate status`"
+    "too few of this key's replicas can be reached to remove values, change a TTL or confirm that the key is missing. "
+    "Check `quorate status`"
 )
 
 
@@ -49,14 +51,16 @@ def replicas_to_overlap(n: int, bucket_w: int, w: int) -> int:
 
 
 def is_removal(request: PutRequest) -> bool:
-    """True if `request` removes an element or the whole key, now or by a TTL. Overwriting the key does not count."""
+    """True if `request` removes an element or the whole key, now or by a TTL. Writing a string does not count."""
     changes = request.changes
     if not changes:
         return request.delete
     last = changes[-1]
     if last.action == CLEAR or (last.action == EXCHANGE and last.value is None):
         return True
-    if (len(changes) == 1 and _sets_expiry(last)) or (last.action == ADOPT and not last.name):
+    if changes[0].action == CLEAR:
+        return changes[1].action not in (EXCHANGE, SAVE_STRING)
+    if len(changes) == 1 and _sets_expiry(last):
         return True
     if changes[0].action in (REQUIRE_TYPE, REQUIRE_UNCHANGED, REQUIRE_CONTINUED):
         return True  # Like a removal, such a write depends on what the replicas hold.

@@ -36,7 +36,7 @@ from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.path import Path
 from quorate.values.batch_steps import BatchNeed, BatchStep, state_of
 from quorate.values.crdt.claims import Rivals, is_claim
-from quorate.values.elements.changes import CLEAR, DELETE, REMOVE, Change
+from quorate.values.elements.changes import CLEAR, DELETE, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
 from quorate.values.plain.results import got
@@ -156,15 +156,12 @@ class _Commit(ElementOperation):
         witnesses = witnesses_for(node, one.request, bucket, placement, self._key, one.w)
         return [one] if are_out_of_reach(node, witnesses, placement) else []
 
-    def _removals_without_target(self) -> list[WaitingRequest]:
-        """Like single commands, a batch cannot remove what only unreachable replicas may hold
-        (`values.crdt.removals`)."""
-        one = self._requests[0]
-        changes = self._changes[0]
-        is_missing = changes[-1].action == CLEAR
-        for place, outcome in enumerate(one.outcome if type(one.outcome) is tuple else ()):
-            is_missing = is_missing or (changes[place].action == REMOVE and not outcome)
-        return [one] if is_missing else []
+    def _is_unconfirmed(self, one: WaitingRequest) -> bool:
+        step = self._step
+        if not step.needs_replica or self._changed_key is not None:  # A rerun on the current value may need less.
+            return False
+        is_absent = step.read is not None and step.read.expiry_ms is None
+        return bool(self._unwitnessed_removals) or (is_absent and self._read_failure is not None)
 
     def _claims(self) -> list[WaitingRequest]:
         return self._requests if self._claimed_changes() and not self._peer_records else []

@@ -71,6 +71,7 @@ from quorate.node.available.merging.put import (
 )
 from quorate.node.available.plain.put import (
     ExtendedPut,
+    acts_as_fallback,
     are_out_of_reach,
     element_coordinator,
     must_wait_for_replicas,
@@ -207,8 +208,8 @@ class ElementOperation(PendingWrite):
         if self._refused_resets:
             self._drop_resets(self._refused_resets, placement)
             return True
-        if self._unwitnessed_removals and has_read and (missing := self._removals_without_target()):
-            self._refuse_requests((missing, too_few_replicas_failure(node, placement)))
+        if has_read and (unconfirmed := self._unconfirmed_requests()):
+            self._refuse_requests((list(unconfirmed), too_few_replicas_failure(node, placement)))
             return True
         if self._handover is not None and self._handover.prepares.are_due:
             self._replicate_then_prepare(bucket, placement, plan, found)
@@ -479,7 +480,8 @@ class ElementOperation(PendingWrite):
         left_ms = self._left_ms()
         r = max(bucket.properties.r_before_write, w, self._majority_needed(placement), self._full_read_quorum())
         hosts_needed = min(r, bucket.n)
-        r = min(r + (not placement.coordinates), bucket.n)
+        # This node's hints stand for a replica only if it can reach none.
+        r = min(r + (not (placement.coordinates or acts_as_fallback(self._node, bucket, placement, 1))), bucket.n)
         # If the read needs more nodes than the write, give it only half the time, so that the write can still run if
         # the read fails.
         get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)

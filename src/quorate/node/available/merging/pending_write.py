@@ -35,7 +35,7 @@ from quorate.values.crdt.taken_versions import shows_increments
 from quorate.values.elements.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, REQUIRE_ABSENT, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.expiry.key_epochs import holds_values
-from quorate.values.leased_writes import is_part_of_move, needs_lease
+from quorate.values.leased_writes import is_part_of_move, may_read_and_reset, needs_lease
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.conditional_writes import is_conditional
@@ -148,7 +148,7 @@ class PendingWrite:
         if has_increments:
             placement = self._node.view.placement_of(self._key)
             self._refused_resets = refused_resets(placement, self._requests, self._lacks_majority)
-        if self._refused_resets or (self._unwitnessed_removals and self._removals_without_target()):
+        if self._refused_resets or self._unconfirmed_requests():
             return None, marker
         if not write.changed or (any_refused and not self._is_current and self._read_failure is None):
             return None, marker
@@ -188,15 +188,19 @@ class PendingWrite:
         is_still_wanted = self._changes.count(repeated[0].request.changes) > len(repeated)
         return [] if is_still_wanted else self._requests
 
-    def _removals_without_target(self) -> list[WaitingRequest]:
-        """Return the `_unwitnessed_removals` that found nothing to remove on this node. The unreachable replicas may
-        hold their data.
-        """
-        return [
-            one
-            for one in self._unwitnessed_removals or ()
-            if isinstance(one.outcome, tuple) and misses_target(one.request.changes, one.outcome)
-        ]
+    def _unconfirmed_requests(self) -> Sequence[WaitingRequest]:
+        """The requests to refuse because they have found nothing, although unreachable replicas may hold the data."""
+        if not self._unwitnessed_removals and self._read_failure is None:
+            return ()
+        return [one for one in self._requests if self._is_unconfirmed(one)]
+
+    def _is_unconfirmed(self, one: WaitingRequest) -> bool:
+        changes = one.request.changes
+        if not isinstance(one.outcome, tuple):
+            return False
+        if may_read_and_reset(changes):
+            return self._read_failure is not None and one.outcome[0] is None
+        return one in (self._unwitnessed_removals or ()) and misses_target(changes, one.outcome)
 
     def _needs_read(self, record: Record | None) -> bool:
         """True if the write must first read other replicas, because the local `record` may not show the key's current

@@ -120,13 +120,12 @@ def test_a_cut_off_region_refuses_getset_on_a_counter_but_accepts_a_plain_set() 
 
 
 @pytest.mark.parametrize(("creation", "old"), NO_INCREMENTS)
-def test_the_minority_side_of_a_partition_can_run_getset_on_a_value_without_increments(
-    creation: str, old: bytes | None
-) -> None:
+def test_a_minority_can_run_getset_on_an_existing_value_without_increments(creation: str, old: bytes | None) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)
-    assert cluster.call(cluster.first, on_key("GETSET @ new")) == old
+    reply = cluster.call(cluster.first, on_key("GETSET @ new"))
+    assert reply == old if old else is_refused(reply), "one replica cannot confirm that a key is missing"
 
 
 @pytest.mark.extended

@@ -1,0 +1,271 @@
+"""On each side of a partition, a command needs the same replicas alone, in a pipeline and in a MULTI."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from itertools import count
+from typing import Any, NamedTuple
+
+import pytest
+
+from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.cluster_client import ClusterClient, session_of
+from tests.support.protocols.command_examples import lines_of
+
+REFUSED = "UNAVAILABLE"
+CONFLICTS = ["siblings", "lww"]
+
+
+class Need(Enum):
+    NOTHING = auto()
+    KEY = auto()
+    """Any node of the side holds the key."""
+    REPLICA = auto()
+    """A replica on the side holds the key."""
+    MAJORITY = auto()
+
+
+class KeyType(NamedTuple):
+    add: str
+    """A write that every side accepts. `#` stands for a number: 1 is the old data, and 2 is this side's."""
+    read: str
+    commands: dict[Need, str]
+
+
+ANY_TYPE = {
+    Need.NOTHING: "SET $k v; SET $k v EX 900",
+    Need.KEY: "EXISTS $k; TYPE $k; TTL $k; MGET $k; PERSIST $k",
+    Need.REPLICA: "DEL $k; UNLINK $k; EXPIRE $k 0",
+}
+TYPES = {
+    "string": KeyType(
+        "SET $k text#",
+        "GET $k",
+        {
+            Need.KEY: "GET $k; STRLEN $k; GETSET $k v; SET $k v GET; SET $k v KEEPTTL; GETEX $k",
+            Need.REPLICA: "EXPIRE $k 900; GETEX $k EX 900",
+            Need.MAJORITY: "GETDEL $k",
+        },
+    ),
+    "counter": KeyType(
+        "INCRBY $k #",
+        "GET $k",
+        {
+            Need.NOTHING: "INCR $k; DECRBY $k 7; SET $k 0",
+            Need.KEY: "GET $k; EXPIRE $k 900; GETEX $k EX 900",
+            Need.MAJORITY: "GETDEL $k; GETSET $k 0",
+        },
+    ),
+    "set": KeyType(
+        "SADD $k m#",
+        "SMEMBERS $k",
+        {
+            Need.NOTHING: "SADD $k m2; SADD $k other",
+            Need.KEY: "SMEMBERS $k; SISMEMBER $k m1; SCARD $k; SREM $k m2; EXPIRE $k 900",
+            Need.REPLICA: "SREM $k m1; SREM $k m1 m2; SDIFFSTORE $k $k $k",
+            Need.MAJORITY: "SPOP $k 9",
+        },
+    ),
+    "hash": KeyType(
+        "HSET $k f# 1",
+        "HGETALL $k",
+        {
+            Need.NOTHING: "HSET $k f2 5; HINCRBY $k f2 1",
+            Need.KEY: "HGETALL $k; HGET $k f1; HDEL $k f2; EXPIRE $k 900",
+            Need.REPLICA: "HDEL $k f1",
+        },
+    ),
+    "sorted set": KeyType(
+        "ZADD $k # m#",
+        "ZRANGE $k 0 -1 WITHSCORES",
+        {
+            Need.NOTHING: "ZADD $k 2 m2; ZINCRBY $k 1 m2; GEOADD $k 1 1 place",
+            Need.KEY: "ZCARD $k; ZSCORE $k m1; ZREM $k m2",
+            Need.REPLICA: "ZREM $k m1; ZREMRANGEBYSCORE $k 0 9; ZREMRANGEBYRANK $k 0 -1; ZREMRANGEBYLEX $k - +; "
+            "ZRANGESTORE $k $k -1 -1; ZUNIONSTORE $k 1 $k WEIGHTS 2",
+            Need.MAJORITY: "ZPOPMAX $k; ZADD $k NX 1 other; ZADD $k GT 5 m2",
+        },
+    ),
+    "hyperloglog": KeyType(
+        "PFADD $k e#", "PFCOUNT $k", {Need.NOTHING: "PFADD $k e2; PFADD $k other", Need.KEY: "PFCOUNT $k"}
+    ),
+}
+
+
+class Partition(SmallCluster):
+    """Five nodes, of which two will be cut off. `replicas_here` of them are replicas of all keys of `new_key`."""
+
+    def __init__(self, replicas_here: int, conflicts: str = "siblings") -> None:
+        super().__init__(5)
+        self.follow_key(b"{tag}")
+        self.replicas_here = replicas_here
+        self._side = [*self.replicas[:replicas_here], *self.others][:2]
+        self._numbers = count()
+        self.world.run(1_000)
+        self.here = session_of(self, self._side[-1])
+        self.there = session_of(self, self.replicas[-1])
+        self.there.call("KV.BUCKET", "b", f"conflicts={conflicts}")
+        self.world.run(3_000)
+
+    def new_key(self) -> str:
+        return f"b:{{tag}}{next(self._numbers)}"
+
+    def begin(self) -> None:
+        self.world.run(100)
+        self.isolate(*self._side)
+        self.world.run(5_000)
+
+    def end(self) -> None:
+        self.heal()
+        self.run_until(lambda: not self.hints())
+
+    def allows(self, need: Need, holds_key: bool) -> bool:
+        if need is Need.NOTHING or self.replicas_here == 2:
+            return True
+        return holds_key and (need is Need.KEY or (need is Need.REPLICA and self.replicas_here == 1))
+
+
+def shown(reply: Any) -> Any:
+    """Reduce each error in `reply` to its code."""
+    if isinstance(reply, list):
+        return list(map(shown, reply))
+    return str(reply).split()[0] if isinstance(reply, Exception) else reply
+
+
+def on(key: str, line: str, number: int = 0) -> str:
+    return line.replace("$k", key).replace("#", str(number))
+
+
+def run(client: ClusterClient, line: str) -> Any:
+    return shown(client.pipeline(line)[0])
+
+
+class Case(NamedTuple):
+    need: Need
+    lines: list[str]
+    holds_key: bool
+    keys: list[str]
+    """One key for each way to send the `lines`: alone, in a pipeline, and in a MULTI."""
+
+
+def cases_of(cluster: Partition, key_type: KeyType) -> list[Case]:
+    """Follow each command with a write that needs nothing. SET also cancels the command's changes."""
+    return [
+        Case(need, [line, then], holds_key, [cluster.new_key() for _ in range(3)])
+        for need, lines in [*ANY_TYPE.items(), *key_type.commands.items()]
+        for line in lines_of(lines)
+        for then in dict.fromkeys(["SET $k last", "SET $k last" if line.startswith("SET") else key_type.add])
+        for holds_key in (False, True)
+    ]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("conflicts", CONFLICTS)
+@pytest.mark.parametrize("type_name", TYPES)
+@pytest.mark.parametrize("replicas_here", [0, 1, 2])
+def test_a_batch_needs_what_its_commands_need_alone(replicas_here: int, type_name: str, conflicts: str) -> None:
+    cluster, key_type = Partition(replicas_here, conflicts), TYPES[type_name]
+    here, there = cluster.here, cluster.there
+    cases = cases_of(cluster, key_type)
+    early = [key for case in cases for key in case.keys if case.holds_key or replicas_here == 2]
+    late = [key for case in cases for key in case.keys if key not in early]
+    there.pipeline(*[on(key, key_type.add, 1) for key in early])
+    cluster.begin()
+    there.pipeline("PING", *[on(key, key_type.add, 1) for key in late])
+    here.pipeline(*[on(key, key_type.add, 2) for case in cases for key in case.keys if case.holds_key])
+
+    accepted = []
+    for case in cases:
+        single, piped, batched = [[on(key, line, 3) for line in case.lines] for key in case.keys]
+        alone = [run(here, line) for line in single]
+        assert (alone[0] != REFUSED) == cluster.allows(case.need, case.holds_key), case
+        assert alone[1] != REFUSED, case
+        assert shown(here.pipeline(*piped)) == alone, case
+        assert shown(here.multi(batched)) == (REFUSED if REFUSED in alone else alone), case
+        if REFUSED not in alone:
+            accepted.append(case)
+
+    cluster.end()
+    for case in accepted:
+        values = [(run(there, f"MGET {key}"), run(there, on(key, key_type.read))) for key in case.keys]
+        assert values[0] == values[1] == values[2], case
+
+
+def replacements(cluster: Partition, key: str, source: str) -> list[list[Any]]:
+    """Return the ways to give the set `key` the only member of `source`."""
+    script = "redis.call('DEL', KEYS[1]) return redis.call('SADD', KEYS[1], 'guest')"
+    return [
+        ["MULTI", f"DEL {key}", f"SADD {key} guest", "EXEC"],
+        ["MULTI", f"SREM {key} admin", f"SADD {key} guest", "EXEC"],
+        ["MULTI", f"SET {key} v", f"DEL {key}", f"SADD {key} guest", "EXEC"],
+        ["MULTI", f"SET {key} v PXAT 1", f"SADD {key} guest", "EXEC"],
+        [("EVAL", script, 1, key)],
+        [f"SUNIONSTORE {key} {source}"],
+        [f"SINTERSTORE {key} {source}"],
+        [f"COPY {source} {key} REPLACE"],
+        [("RESTORE", key, 0, cluster.here.call("DUMP", source), "REPLACE")],
+        [("KV.PUT", key, '["guest"]', "TYPE", "application/vnd.quorate.set+json")],
+    ]
+
+
+@pytest.mark.every_case
+@pytest.mark.extended
+@pytest.mark.parametrize("replicas_here", [0, 1, 2])
+def test_a_replaced_member_does_not_return(replicas_here: int) -> None:
+    cluster = Partition(replicas_here)
+    source = cluster.new_key()
+    keys = [cluster.new_key() for _ in replacements(cluster, "", source)]
+    cluster.there.pipeline(*[f"SADD {key} admin" for key in keys])
+    cluster.begin()
+    cluster.here.call("SADD", source, "guest")
+    are_done = []
+    for place, key in enumerate(keys):
+        commands = replacements(cluster, key, source)[place]
+        reply = shown(cluster.here.pipeline(*commands)[-1])
+        are_done.append(reply != REFUSED)
+        assert are_done[-1] == (replicas_here >= (2 if commands[0][0] == "EVAL" else 1)), commands
+    cluster.end()
+    expected = [[b"guest"] if is_done else [b"admin"] for is_done in are_done]
+    assert [cluster.there.call("SMEMBERS", key) for key in keys] == expected
+
+
+@pytest.mark.every_case
+@pytest.mark.extended
+@pytest.mark.parametrize("replicas_here", [0, 1])
+def test_a_multi_on_several_keys_reports_no_existing_key_as_missing(replicas_here: int) -> None:
+    cluster = Partition(replicas_here)
+    key, other = cluster.new_key(), cluster.new_key()
+    cluster.begin()
+    cluster.there.pipeline(f"SET {key} old", f"SET {other} old")
+    assert shown(cluster.here.multi([f"DEL {key}", f"SET {key} new", f"SET {other} new"])) == REFUSED
+    assert shown(cluster.here.multi([f"EXISTS {key}", f"TTL {other}"])) == REFUSED
+    cluster.end()
+    assert cluster.there.call("MGET", key, other) == [b"old", b"old"]
+
+
+@pytest.mark.every_case
+@pytest.mark.extended
+@pytest.mark.parametrize("replicas_here", [0, 1])
+def test_a_batch_that_uses_only_its_own_writes_needs_no_replica(replicas_here: int) -> None:
+    cluster = Partition(replicas_here)
+    cluster.begin()
+    members = " ".join(map(str, range(3_000)))
+    for lines, expected in [
+        ("INCR $k; EXPIRE $k 900; GET $k", [1, 1, b"1"]),
+        ("SET $k v; EXPIRE $k 900; GETSET $k w", [b"OK", 1, b"v"]),
+        ("SADD $k a b; SREM $k a; SMEMBERS $k", [2, 1, [b"b"]]),
+        ("SADD $k a; SREM $k a; SADD $k b", [1, 1, 1]),
+        (f"SADD $k {members}; SCARD $k", [3_000, 3_000]),
+    ]:
+        assert cluster.here.multi(lines_of(on(cluster.new_key(), lines))) == expected, lines[:50]
+
+
+@pytest.mark.extended
+def test_a_refused_batch_does_not_fail_other_clients_batches_on_its_key() -> None:
+    cluster = Partition(0)
+    key = cluster.new_key()
+    cluster.begin()
+    clients = [ClusterClient(cluster, cluster.here.connection.server) for _ in range(3)]
+    for client, first in zip(clients, [f"INCR {key}", f"DEL {key}", f"INCR {key}"], strict=True):
+        client.send_multi([first, f"INCR {key}"])
+    assert [shown(client.reply()) for client in clients] == [[1, 2], REFUSED, [3, 4]]
