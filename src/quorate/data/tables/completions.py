@@ -3,7 +3,7 @@
 An update such as `ADD` gives another result if it runs twice. So it commits together with a *completion record*, which
 has its request's id and its reply. All completion records of an item are under one key, and each is kept for ten
 minutes. The latest few are kept until the item has had no such update for a day, so that a wrong clock cannot remove
-them early.
+them early. A delete of the item erases their replies (`completion_records`).
 
 That key has a bounded size, so a busy item evicts records early. A retry that finds no record is then applied if all
 its earlier attempts were refused, or if its id is not among the evicted ones. Otherwise its outcome is unknown. The
@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
-from xxhash import xxh3_128_hexdigest, xxh32_digest
+from xxhash import xxh32_digest
 
 from quorate.base import steps
 from quorate.base.failure import Failure
@@ -38,10 +38,20 @@ from quorate.data.rights import Need, require, require_flush
 from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.completion_records import (
+    COMPLETION_TTL_MS,
+    COMPLETIONS_DECODER,
+    NO_REPLY,
+    Completion,
+    Completions,
+    Page,
+    completions_key,
+    put_completions,
+)
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
-from quorate.data.tables.storage import decoded, encode, load, privileged_session, put_request, store, transact
+from quorate.data.tables.storage import decoded, encode, load, privileged_session, put_request, store
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.values import SET_TYPES, kind_of
 from quorate.data.tables.writes import Write, Written
@@ -51,7 +61,6 @@ from quorate.values.requests import PutRequest
 COMPLETIONS_BYTES_MAX: Final = 16 * KIB
 """The size limit for all completion records of one item. About 350 records with empty replies fit."""
 _LATEST_COMPLETIONS_KEPT: Final = 32
-COMPLETION_TTL_MS: Final = 24 * 3_600_000
 REPLY_BYTES_MAX: Final = KIB
 """The largest reply that a completion record stores."""
 _COMPLETION_BYTES: Final = 44
@@ -60,7 +69,6 @@ PAGE_BYTES: Final = 4 * KIB
 """A page is full with 1,024 evicted ids."""
 _PAGES_READ_MAX: Final = 256
 _PAGE_TTL_MS: Final = 2 * TOKEN_TTL_MS
-_NO_REPLY: Final = msgspec.Raw(b"null")
 _OUTCOME_FORGOTTEN: Final = Failure(
     "unknown", "an earlier attempt may have been done, but too many later writes hide its outcome; read the item"
 )
@@ -90,43 +98,7 @@ class Attempt(msgspec.Struct):
         return self.is_retry or self.follows_refusals is not None or not self.is_numbered
 
 
-class _Completion(msgspec.Struct, array_like=True, gc=False):
-    """Records that one request has updated an item, with the reply to send to its retries."""
-
-    request_id: str
-    at_ms: int
-    by_retry: bool
-    """True if a retry applied the update, and not the first attempt."""
-    reply: msgspec.Raw
-
-
-class _Page(msgspec.Struct, array_like=True, frozen=True):
-    """The ids of records that were evicted early. This is a stored format."""
-
-    ids: bytes
-    """A hash of four bytes for each. A chance match only makes an outcome unknown."""
-    earlier: str
-    """The name of the page before this one, if there is one."""
-    earlier_ms: int
-    """No record that was evicted before those in `ids` is newer than this."""
-
-    def name(self) -> str:
-        return xxh3_128_hexdigest(encode(self))
-
-
-class _Completions(msgspec.Struct, omit_defaults=True):
-    """The completion records of one item. This is a stored format."""
-
-    lost_ms: int = 0
-    """The time of the newest record that was evicted for lack of room."""
-    kept: list[_Completion] = []
-    """The completion records, oldest first."""
-    evicted: _Page | None = None
-    """Nodes before 0.17.0 drop this field, and the chain then begins anew."""
-
-
-_COMPLETIONS_DECODER: Final = msgspec.json.Decoder(_Completions)
-_PAGE_DECODER: Final = msgspec.json.Decoder(_Page)
+_PAGE_DECODER: Final = msgspec.json.Decoder(Page)
 
 
 def are_needed(write: Write) -> bool:
@@ -164,31 +136,10 @@ def _page_key(name: str) -> Key:
     return TOKEN_BUCKET, b"evicted " + name.encode()
 
 
-async def _store_page(session: Session, catalog: Catalog, page: _Page) -> None:
+async def _store_page(session: Session, catalog: Catalog, page: Page) -> None:
     with suppress(Failed, TableError):
         await catalog.prepare_tokens(session)
         await store(session, _page_key(page.name()), page, _PAGE_TTL_MS)
-
-
-def _completions_key(item_key: Key) -> Key:
-    return item_key[0], b"r" + item_key[1][1:]
-
-
-async def erase_replies(session: Session, item_key: Key) -> None:
-    """Remove an item's values from its completion records. The updates still count as applied."""
-    key = _completions_key(item_key)
-
-    async def erase(inside: Session) -> None:
-        if (completions := await load(inside, key, _COMPLETIONS_DECODER)) is not None:
-            kept = [one if bytes(one.reply) == b"{}" else replace(one, reply=_NO_REPLY) for one in completions.kept]
-            await inside.put(_put_completions(key, replace(completions, kept=kept), inside.now_ms()))
-
-    if (await session.get(key)).found:
-        await transact(session, [key], erase)
-
-
-def _put_completions(key: Key, completions: _Completions, now_ms: int) -> PutRequest:
-    return replace(put_request(key, completions, COMPLETION_TTL_MS), expiry_ms=now_ms + COMPLETION_TTL_MS)
 
 
 class _UpdateOnceGuard:
@@ -196,21 +147,21 @@ class _UpdateOnceGuard:
     with the write. It implements `writes.RepeatGuard`."""
 
     def __init__(self, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]) -> None:
-        self.key = _completions_key(write.key)
+        self.key = completions_key(write.key)
         self.outcome: Reply | Failure = _OUTCOME_FORGOTTEN
         """The result of the transaction's latest run."""
-        self.full_page: _Page | None = None
+        self.full_page: Page | None = None
         """The page that the latest run has taken out of the records."""
         self._attempt = attempt
         self._build_reply = reply_of
-        self._completions = _Completions()
+        self._completions = Completions()
         self._now_ms = 0
-        self._searched: _Page | None = None
+        self._searched: Page | None = None
         """The newest page at a time when no earlier one had this request's id."""
 
     def prevents_writes(self, found: GetResult, now_ms: int) -> bool:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
-        self._completions = completions = decoded(found, _COMPLETIONS_DECODER) or _Completions()
+        self._completions = completions = decoded(found, COMPLETIONS_DECODER) or Completions()
         self._now_ms, self.full_page = now_ms, None
         for completion in completions.kept:
             # An equal id is a repeat only if one of the two attempts is a retry. Two first attempts with the same id
@@ -254,28 +205,28 @@ class _UpdateOnceGuard:
     def record(self, results: Sequence[Written], now_ms: int) -> PutRequest:
         self.outcome = self._build_reply(results[0])
         reply = encode(self.outcome)
-        new = _Completion(
+        new = Completion(
             self._attempt.request_id,
             now_ms,
             self._attempt.is_retry,
-            msgspec.Raw(reply) if len(reply) <= REPLY_BYTES_MAX else _NO_REPLY,
+            msgspec.Raw(reply) if len(reply) <= REPLY_BYTES_MAX else NO_REPLY,
         )
         completions = _add_and_evict(self._completions, new)
         if (page := completions.evicted) is not None and len(page.ids) >= PAGE_BYTES:
             self.full_page = page
-            completions.evicted = _Page(b"", page.name(), completions.lost_ms)
-        return _put_completions(self.key, completions, now_ms)
+            completions.evicted = Page(b"", page.name(), completions.lost_ms)
+        return put_completions(self.key, completions, now_ms)
 
 
 def _short_id(request_id: str) -> bytes:
     return xxh32_digest(request_id.encode())
 
 
-def _size_of(completions: Sequence[_Completion]) -> int:
+def _size_of(completions: Sequence[Completion]) -> int:
     return sum([_COMPLETION_BYTES + len(one.reply) for one in completions])
 
 
-def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
+def _add_and_evict(completions: Completions, new: Completion) -> Completions:
     """Add a completion record, and evict old ones. A recent record written by a retry is never evicted, because the
     request's first attempt may still arrive. `prevents_writes` bounds the number of such records."""
     recent = [one for one in completions.kept[:-_LATEST_COMPLETIONS_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
@@ -286,12 +237,12 @@ def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
     for completion in recent:
         if excess > 0 and (not completion.by_retry or new.at_ms - completion.at_ms >= TOKEN_TTL_MS):
             excess -= _COMPLETION_BYTES + len(completion.reply)
-            page = page or _Page(b"", "", lost_ms)
+            page = page or Page(b"", "", lost_ms)
             page = replace(page, ids=page.ids + _short_id(completion.request_id))
             lost_ms = max(lost_ms, completion.at_ms)
         else:
             kept.append(completion)
-    return _Completions(new.at_ms if excess > 0 else lost_ms, kept, page)
+    return Completions(new.at_ms if excess > 0 else lost_ms, kept, page)
 
 
 class _TokenUse(msgspec.Struct, array_like=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorate.data.keys import Key
 from quorate.data.session import Session
-from quorate.data.tables import completions, writes
+from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import LONG_JSON_BYTES
@@ -25,7 +25,6 @@ async def delete_item(session: Session, catalog: Catalog, table: Table, key: byt
         if error.kind != writes.CONDITION_FAILED:
             raise
         return "written_since"
-    await completions.erase_replies(session, write.key)
     return "deleted"
 
 

@@ -1,8 +1,10 @@
 """Changes items, one at a time or as a transaction.
 
-An unconditional put or delete that needs no old item and no stream record is a single write. Any other change is a
-transaction: it reads the items, computes the new ones, and commits them with their stream records if none has changed.
-If it has one item, its first attempt needs no workspace (`data.transactions.uncontended`).
+An unconditional put that needs no old item and no stream record is a single write. Any other change is a transaction:
+it reads the items, computes the new ones, and commits them with their stream records if none has changed. If it has one
+item, its first attempt needs no workspace (`data.transactions.uncontended`).
+
+A delete also reads the item's completion records, and erases their replies in the same commit (`completion_records`).
 """
 
 from __future__ import annotations
@@ -11,13 +13,17 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
+from msgspec.structs import replace
+
 from quorate.base import steps
 from quorate.base.failure import Failure
+from quorate.data.fan_out import get_each
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import late_writes, limits, streams
 from quorate.data.tables.catalog import Catalog
+from quorate.data.tables.completion_records import completions_key, erasing_puts
 from quorate.data.tables.errors import TableError, invalid, not_found
 from quorate.data.tables.expressions.evaluation import evaluate_in_steps, is_condition_met
 from quorate.data.tables.expressions.syntax import Action, Node
@@ -75,6 +81,8 @@ class Write(NamedTuple):
     """True for PartiQL's `INSERT`, which reports its failed condition as a duplicate item."""
     last_written: int | None = None
     """If set, a further condition: the HLC time of the item's last write."""
+    needs_old: bool = True
+    """False if neither the condition nor the reply depends on the old item's attributes."""
 
     @property
     def key(self) -> Key:
@@ -129,12 +137,12 @@ def reason_of(error: TableError | None) -> dict[str, Any]:
 
 async def write_one(session: Session, catalog: Catalog, write: Write, needs_old: bool) -> Written:
     """Apply one write. Without `needs_old`, the result may lack the old item. Raises `TableError`."""
-    is_blind = write.kind in (PUT, DELETE_ITEM) and not needs_old and write.condition is None
+    is_blind = not needs_old and write.condition is None
     until_ms = catalog.current_until_ms(write.table)
-    if is_blind and _needs_no_record(session, write.table, until_ms):
-        written = Written(None, write.item if write.kind == PUT else None)
-        await _put_directly(session, catalog, write, put_request(write.key, written.new), written, until_ms)
-        return written
+    if is_blind and write.kind == PUT and _needs_no_record(session, write.table, until_ms):
+        return await _put_directly(session, catalog, write, until_ms)
+    if is_blind and write.kind == DELETE_ITEM:
+        write = write._replace(needs_old=False)
     results = await write_guarded(session, catalog, write, None)
     assert results is not None, "there was no guard"
     return results[0]
@@ -144,8 +152,7 @@ async def expire(session: Session, catalog: Catalog, write: Write, old: Item, ve
     """Delete the expired item `old`. False if it has changed. If its `version` is known, it need not be read again."""
     until_ms = catalog.current_until_ms(write.table)
     if version is not None and _needs_no_record(session, write.table, until_ms):
-        request = PutRequest(*write.key, delete=True, context=version, condition=IF_UNCHANGED)
-        return await _put_directly(session, catalog, write, request, Written(old, None), until_ms)
+        return await _commit_expiry(session, catalog, [write], [old], {write.key[1]: version}, until_ms)
     try:
         await write_guarded(session, catalog, write, None)
     except TableError:
@@ -160,8 +167,7 @@ async def expire_together(
     has changed, or they have different replicas."""
     table = writes[0].table
     keys = [write.key for write in writes]
-    transactions = session.store.transactions()
-    if not all(key in versions for _, key in keys) or not transactions.in_one_group(keys):
+    if not all(key in versions for _, key in keys) or not session.store.transactions().in_one_group(keys):
         return False
     until_ms = catalog.current_until_ms(table)
     if not _needs_no_record(session, table, until_ms):
@@ -169,14 +175,36 @@ async def expire_together(
             return table.stream is not None and await write_all(session, catalog, writes) is not None
         except TableError:
             return False
-    deletes = [PutRequest(*key, delete=True, context=versions[key[1]], condition=IF_UNCHANGED) for key in keys]
+    return await _commit_expiry(session, catalog, writes, olds, versions, until_ms)
+
+
+async def _commit_expiry(
+    session: Session,
+    catalog: Catalog,
+    writes: Sequence[Write],
+    olds: Sequence[Item],
+    versions: Mapping[bytes, Context],
+    until_ms: float,
+) -> bool:
+    """Delete items of one group if they still have these `versions`. Their table has no stream until `until_ms`."""
+    keys = [write.key for write in writes]
+    puts = [PutRequest(*key, delete=True, context=versions[key[1]], condition=IF_UNCHANGED) for key in keys]
+    unchanged: dict[Key, Context] = {}
+
+    def erase_replies(key: Key, found: GetResult) -> None:
+        if erasing := erasing_puts(key, found, session.now_ms()):
+            puts.append(replace(erasing[0], context=found.context, condition=IF_UNCHANGED))
+        else:
+            unchanged[key] = found.context
+
+    await get_each(session, list(map(completions_key, keys)), erase_replies)
     try:
-        commit = partial(transactions.commit, CommitRequest(deletes, {}, is_traced=False))
+        commit = partial(session.store.transactions().commit, CommitRequest(puts, unchanged, is_traced=False))
         result = raise_if_failure(await steps.Wait[CommitResult | Failure](commit))
         session.has_written |= result.done
         if result.done and session.database.clock.monotonic_ms() >= until_ms:
             for write, old in zip(writes, olds, strict=True):
-                await late_writes.record_if_missed(session, catalog, table, write.item, Written(old, None))
+                await late_writes.record_if_missed(session, catalog, write.table, write.item, Written(old, None))
     except Failed as error:
         _note_writes_in_doubt(session, catalog, writes, error)
         raise
@@ -187,19 +215,17 @@ def _needs_no_record(session: Session, table: Table, until_ms: float) -> bool:
     return table.stream is None and session.database.clock.monotonic_ms() < until_ms
 
 
-async def _put_directly(
-    session: Session, catalog: Catalog, write: Write, request: PutRequest, written: Written, until_ms: float
-) -> bool:
-    """Apply a write without a transaction. False if the request's condition was not met. The table is known to
-    have no stream until `until_ms`."""
+async def _put_directly(session: Session, catalog: Catalog, write: Write, until_ms: float) -> Written:
+    """Store an item without a transaction. The table is known to have no stream until `until_ms`."""
+    written = Written(None, write.item)
     try:
-        result = await session.put(request)
-        if result.done and session.database.clock.monotonic_ms() >= until_ms:
+        await session.put(put_request(write.key, write.item))
+        if session.database.clock.monotonic_ms() >= until_ms:
             await late_writes.record_if_missed(session, catalog, write.table, write.item, written)
     except Failed as error:
         _note_writes_in_doubt(session, catalog, [write], error)
         raise
-    return result.done
+    return written
 
 
 async def write_guarded(
@@ -259,7 +285,9 @@ class _Transaction:
         self._stream_head_keys = [
             None if write.kind == CHECK else streams.head_key_for_item(write.table, write.item) for write in writes
         ]
-        self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key])
+        self._erased_keys = [completions_key(write.key) for write in writes if write.kind in (DELETE_ITEM, EXPIRE)]
+        """The completion records of the items to delete."""
+        self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key]) + self._erased_keys
         self._current_until_ms = 0.0
         """The time until which the table descriptions used by the latest run are known to be current."""
         self._looks_done = False
@@ -299,7 +327,11 @@ class _Transaction:
                 outcome = cancelled
                 return []
             puts = self._puts_for(outcome[0], found[-1], now_ms)
-            return puts if guard is None or puts is None else [*puts, guard.record(outcome, now_ms)]
+            if puts is None:
+                return None
+            for erased in self._erased_keys:
+                puts += erasing_puts(erased, found[self._keys.index(erased)], now_ms)
+            return puts if guard is None else [*puts, guard.record(outcome, now_ms)]
 
         try:
             if not await commit_if_uncontended(session, self._keys if head is None else [*self._keys, head], plan):
@@ -374,9 +406,15 @@ class _Transaction:
         for key, (old, new) in zip(self._item_keys, results, strict=True):
             if old != new:
                 await store(inside, key, new)
+        await self._erase_replies(inside)
         if guard is not None:
             await guarding.put(guard.record(results, inside.now_ms()))
         return results
+
+    async def _erase_replies(self, inside: Session) -> None:
+        for key in self._erased_keys:
+            for put in erasing_puts(key, await inside.get(key), inside.now_ms()):
+                await inside.put(put)
 
     async def _compute_new_items(self, inside: Session, stored: Sequence[GetResult]) -> list[Written]:
         results: list[Written] = []
@@ -384,7 +422,10 @@ class _Transaction:
         olds, long_steps, size = [], inside.database.long_steps, 0
         for write, key, found in zip(self._writes, self._item_keys, stored, strict=True):
             is_large = json_bytes(found) > limits.LONG_JSON_BYTES
-            old = await self._decode_large_item(inside, key, found) if is_large else decoded(found, ITEM_DECODER)
+            if write.needs_old or write.table.stream is not None:
+                old = await self._decode_large_item(inside, key, found) if is_large else decoded(found, ITEM_DECODER)
+            else:
+                old = write.item if found.found else None
             olds.append(old)
             try:
                 condition = write.condition

@@ -33,20 +33,29 @@ REQUEST_BUILDERS: dict[str, Callable[[str], tuple[str, Document]]] = {
 
 
 class StalledStore:
-    """Wraps a node, and holds back its first put until the test sends it."""
+    """Wraps a node, and holds back its first put or commit until the test sends it."""
 
-    def __init__(self, node: Any) -> None:
+    def __init__(self, node: Any, held_puts: list[Callable[[], None]] | None = None) -> None:
         self._node = node
-        self.held_puts: list[Callable[[], None]] = []
+        self.held_puts = [] if held_puts is None else held_puts
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
     def put(self, request: Any, reply: Any, gave_up=None) -> None:
+        self._send(partial(self._node.put, request, reply))
+
+    def transactions(self) -> StalledStore:
+        return StalledStore(self._node.transactions(), self.held_puts)
+
+    def commit(self, request: Any, reply: Any) -> None:
+        self._send(partial(self._node.commit, request, reply))
+
+    def _send(self, write: Callable[[], None]) -> None:
         if self.held_puts:
-            self._node.put(request, reply)
+            write()
         else:
-            self.held_puts.append(partial(self._node.put, request, reply))
+            self.held_puts.append(write)
 
 
 @pytest.fixture
