@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from quorate.base.databases import FUNCTIONS_BUCKET
-from quorate.base.keyspace import TOKEN_BUCKET
+from quorate.base.keyspace import TOKEN_BUCKET, bucket_name
 from quorate.dynamo.ring.buckets import BucketTable
 
 BUCKET_PREFIX: Final = b"dynamodb."
@@ -14,10 +14,21 @@ ITEM_PREFIX: Final = b"i"
 """The start of the keys of a table's items."""
 TABLE_KEY_PATTERN: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
 """Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
+HTTP_COMPLETION_PREFIX: Final = b"http "
+_HTTP_COMPLETION_PATTERN: Final = re.compile(HTTP_COMPLETION_PREFIX + rb"[0-9a-f]{32}\Z")
+_ITEM_COMPLETIONS_PATTERN: Final = re.compile(rb"r[0-9a-f]{4}\{")
 
 
 def is_dynamodb_bucket(bucket: bytes) -> bool:
     return bucket == TOKEN_BUCKET or bucket.startswith(BUCKET_PREFIX)
+
+
+def is_completion_key(bucket: bytes, key: bytes) -> bool:
+    """True if the key holds the replies to an item's updates, or to an HTTP request. No client may list or read it,
+    because the replies may quote deleted values, and may belong to other users."""
+    if bucket.startswith(BUCKET_PREFIX):
+        return _ITEM_COMPLETIONS_PATTERN.match(key) is not None
+    return bucket_name(bucket) == TOKEN_BUCKET and _HTTP_COMPLETION_PATTERN.match(key) is not None
 
 
 def is_table_bookkeeping(bucket: bytes, key: bytes) -> bool:
