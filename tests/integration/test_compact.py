@@ -81,7 +81,10 @@ def test_compact_leaves_no_deleted_value_on_any_disk(make_cluster: MakeCluster, 
                 link.command("HSET", key, "secret", value)
                 for first in range(0, 1_000, 50):
                     link.command("HSET", key, *(one for n in range(first, first + 50) for one in (n, os.urandom(100))))
-        assert kinds_on_disk(cluster, values) == keys
+        values["strict:taken"] = os.urandom(48)  # The reply is stored for a retry.
+        link.command("RPUSH", "strict:taken", values["strict:taken"])
+        link.command("LPOP", "strict:taken")
+        assert kinds_on_disk(cluster, values) == list(values)
         cluster.kill(3)
         for key in keys[::3]:
             link.command("DEL", key)

@@ -27,6 +27,7 @@ from quorate.node.consistent import messages as consensus
 from quorate.node.consistent.transactions import messages as transactions
 from quorate.node.queries.indexes import messages as indexes
 from quorate.node.queries.listing import messages as listing
+from quorate.node.upkeep import messages as stored_replies
 from quorate.node.upkeep.repair import messages as transfers
 from quorate.node.upkeep.restore import messages as restore
 from quorate.replica.pages import messages as pages
@@ -41,6 +42,7 @@ CODEC: Final = Codec(
     quorum,
     repair,
     restore,
+    stored_replies,
     transfers,
     requests,
     batches,

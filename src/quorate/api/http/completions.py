@@ -2,7 +2,7 @@
 
 A record is a key of `TOKEN_BUCKET`, which has `conflicts=none`. An attempt creates it before it writes, so only one
 attempt runs. Afterwards it adds its response, or deletes the record if it has written nothing. A record without a
-response means that the attempt is still running, or that its outcome is unknown.
+response means that the attempt is still running, that its outcome is unknown, or that `compact` has erased it.
 
 The overload that refuses a write may also keep its record from being deleted, or leave its creation in doubt. The
 node then deletes the record as soon as it can (`UnusedRecords`), and a retry waits for that.
@@ -28,6 +28,7 @@ from quorate.data.session import Failed, Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.storage import decoded, load, put_request
+from quorate.metadata.table_names import HTTP_COMPLETION_PREFIX
 from quorate.values.elements.changes import IF_ABSENT, IF_UNCHANGED
 
 KEPT_MS: Final = 3_600_000
@@ -53,6 +54,15 @@ class Completion(msgspec.Struct, frozen=True):
 _DECODER: Final = msgspec.json.Decoder(Completion)
 
 
+def without_body(stored: bytes, earlier: bytes) -> bytes:
+    """Drop a response with a body from a record that still equals `earlier`. Retries then find an unknown outcome."""
+    try:
+        response = _DECODER.decode(stored).response if stored == earlier else None
+    except ValueError, RecursionError:
+        return stored
+    return msgspec.json.encode(Completion()) if response is not None and response.body else stored
+
+
 class CompletionRecord:
     """One attempt's access to its request's record. It has its own session, which goes on if the client has left."""
 
@@ -61,7 +71,7 @@ class CompletionRecord:
     ) -> None:
         self._session: Final = Session(database)
         self._catalog: Final = catalog
-        self._key: Final = (TOKEN_BUCKET, b"http " + digest.hex().encode())
+        self._key: Final = (TOKEN_BUCKET, HTTP_COMPLETION_PREFIX + digest.hex().encode())
         self._attempt: Final = attempt
         self._unused: Final = unused
         self._expiry_ms: Final = database.clock.monotonic_ms() + KEPT_MS

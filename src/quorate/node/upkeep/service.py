@@ -23,6 +23,7 @@ from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 from quorate.node.upkeep.repair.handoff import NodeHandoff
 from quorate.node.upkeep.repair.progress import TransferProgress
 from quorate.node.upkeep.scrub import Scrub
+from quorate.node.upkeep.stored_replies import StoredReplies
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate.node.upkeep.tombstones.expired_values import ExpiredValues
 from quorate.node.upkeep.tombstones.held_keys import HeldKeys
@@ -64,7 +65,7 @@ class Upkeep:
 
         self.page_transfer = PageTransfer(node)
         self.page_collector = PageCollector(node, self.page_transfer)
-        self.erasure = Erasure(node, self.page_collector)
+        self.erasure = Erasure(node, self.page_collector, StoredReplies(node, consensus.transactions))
 
         self.eviction = Eviction(node)
         self.dropped_buckets = DroppedBuckets(node, consensus.recovery, lone_writes)

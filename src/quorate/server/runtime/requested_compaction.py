@@ -10,8 +10,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.api.http.completions import without_body
+from quorate.data.tables.completion_records import without_attributes
 from quorate.interface.calls.call import Reply
 from quorate.interface.calls.maintenance import Compaction, ShowCompaction, StartCompaction
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.net.waits import pause
 from quorate.node.node import Node
 from quorate.server.runtime.compactor import Compactor
@@ -19,6 +22,11 @@ from quorate.server.runtime.compactor import Compactor
 STATUS_DELAY_MS: Final = 200.0
 """A running compaction delays the reply with its status by this long, so that clients can poll in a loop."""
 _POLL_MS: Final = 50
+
+
+def without_replies(bucket: bytes, stored: bytes, earlier: bytes) -> bytes:
+    """Implements `node.upkeep.stored_replies.WithoutReplies`."""
+    return (without_attributes if bucket.startswith(BUCKET_PREFIX) else without_body)(stored, earlier)
 
 
 class RequestedCompaction:
@@ -51,7 +59,7 @@ class RequestedCompaction:
         compactor, erasure = self._compactor, self._node.upkeep.erasure
         assert compactor is not None
         self._is_requested = False
-        reason = await erasure.remove_copies()
+        reason = await erasure.remove_copies(without_replies)
         compactor.request()
         while (result := compactor.progress()).is_running:
             self._progress = result

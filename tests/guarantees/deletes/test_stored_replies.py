@@ -1,0 +1,175 @@
+"""Replies that are stored for retries neither show nor preserve a deleted value, and a late retry never runs twice."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+import pytest
+
+from quorate.api.http.completions import Completion, CompletionRecord, StoredResponse, UnusedRecords
+from quorate.base import steps
+from quorate.base.feature_level import LEVEL_0_17
+from quorate.base.ports import Space
+from quorate.data.tables.completions import Attempt
+from quorate.net.waits import run
+from quorate.server.runtime.requested_compaction import without_replies
+from tests.support.clusters.table_cluster import TABLE, TableCluster, item, values
+from tests.support.protocols.cluster_client import ClusterClient
+
+pytestmark = [pytest.mark.extended, pytest.mark.cheap_cases]
+SECRET = "personal data"
+BUCKET = f"dynamodb.{TABLE}"
+KEY = item(pk="a")
+DELETES = {
+    "blind": ("DeleteItem", {"Key": KEY}),
+    "with the old item": ("DeleteItem", {"Key": KEY, "ReturnValues": "ALL_OLD"}),
+    "conditional": ("DeleteItem", {"Key": KEY, "ConditionExpression": "attribute_exists(n)"}),
+    "batch": ("BatchWriteItem", {"RequestItems": {TABLE: [{"DeleteRequest": {"Key": KEY}}]}}),
+    "transaction": ("TransactWriteItems", {"TransactItems": [{"Delete": {"TableName": TABLE, "Key": KEY}}]}),
+    "statement": ("ExecuteStatement", {"Statement": f"DELETE FROM {TABLE} WHERE pk = 'a'"}),
+}
+
+
+def send_update(cluster, key=KEY, amount=1, node=1, request_id="update", is_retry=False):
+    request = {"Key": key, "UpdateExpression": "ADD n :n", "ReturnValues": "ALL_NEW", **values(n=amount)}
+    return cluster.send("UpdateItem", {"TableName": TABLE, **request}, node, attempt=Attempt(request_id, is_retry))
+
+
+def update(cluster, **options):
+    replies = send_update(cluster, **options)
+    cluster.until(lambda: replies)
+    return replies[0].status
+
+
+def cluster_with_reply(size=3, **table):
+    cluster = TableCluster(size)
+    cluster.create(**table)
+    cluster.ask("PutItem", Item=item(pk="a", mail=SECRET))
+    assert update(cluster) == 200
+    return cluster
+
+
+def stored_keys(cluster, spaces=tuple(Space)):
+    """The keys of the rows that have `SECRET`, on all nodes."""
+    for node in cluster.nodes.values():
+        node.storage.commits.flush()
+    engines = [node.ports.engine for node in cluster.nodes.values()]
+    rows = [row for engine in engines for space in spaces for row in engine.scan(space, b"", b"\xff" * 8, False)]
+    return {key for key, stored in rows if SECRET.encode() in stored}
+
+
+def records_with_secret(cluster):
+    cluster.world.run(2_000)
+    return stored_keys(cluster, [Space.DATA])
+
+
+def remove_copies(cluster):
+    """Run the first step of `compact` on each node, and return the reasons why copies may be left."""
+    reasons = []
+    for count, node in enumerate(cluster.nodes.values(), start=1):
+        run(node.upkeep.erasure.remove_copies(without_replies), reasons.append)
+        cluster.run_until(lambda count=count: len(reasons) == count, limit_ms=200_000)
+    return [reason for reason in reasons if reason]
+
+
+def client_of(cluster, node):
+    return ClusterClient(cluster, cluster.server(node))
+
+
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize("kind", DELETES)
+def test_a_delete_erases_the_replies_of_the_items_updates(kind, stream):
+    options = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}} if stream else {}
+    cluster = cluster_with_reply(5, **options)
+    assert len(records_with_secret(cluster)) == 2
+    operation, request = DELETES[kind]
+    cluster.ask(operation, 4, **request)
+    assert not records_with_secret(cluster)
+    assert update(cluster, node=2, is_retry=True) == 500
+    assert cluster.items() == []
+
+
+@pytest.mark.parametrize("count", [1, 12])
+def test_an_expiry_erases_the_replies_of_the_items_updates(count):
+    cluster = TableCluster()
+    cluster.create()
+    cluster.ask("UpdateTimeToLive", TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
+    for number in range(count):
+        cluster.ask("PutItem", Item=item(pk=str(number), mail=SECRET, ends=cluster.ports[1].wall_ms() // 1000 + 2))
+        assert number % 2 or update(cluster, key=item(pk=str(number))) == 200
+    cluster.keep_up()
+    cluster.world.run(5_000)
+    cluster.keep_up()
+    assert not records_with_secret(cluster)
+    assert update(cluster, key=item(pk="0"), node=2, is_retry=True) == 500
+    assert cluster.items() == []
+
+
+@pytest.mark.parametrize("delay_ms", [0, 0.5, 1, 2])
+def test_an_update_that_races_with_a_delete_leaves_no_reply_with_the_item(delay_ms):
+    cluster = TableCluster()
+    cluster.create()
+    cluster.ask("PutItem", Item=item(pk="a", mail=SECRET, n=1))
+    replies = send_update(cluster, amount=0, node=2)  # It changes only the completion records.
+    cluster.world.run(delay_ms)
+    cluster.ask("DeleteItem", 3, Key=KEY)
+    cluster.until(lambda: replies)
+    assert not records_with_secret(cluster)
+
+
+def test_a_compaction_erases_the_replies_with_a_replaced_item():
+    cluster = cluster_with_reply(5)
+    cluster.ask("PutItem", Item=item(pk="a", n=7))
+    assert remove_copies(cluster) == []
+    assert not stored_keys(cluster)
+    assert update(cluster, node=2, is_retry=True) == 500
+    assert cluster.items() == [item(pk="a", n=7)]
+
+
+def test_a_compaction_erases_the_stored_bodies_of_http_responses():
+    cluster = TableCluster()
+
+    def call(start):
+        record = CompletionRecord(*cluster.parts(1), bytes(16), "attempt", UnusedRecords())
+        return cluster.call(partial(steps.run, start(record)))
+
+    assert call(lambda record: record.create()) is None
+    call(lambda record: record.complete(StoredResponse(200, [], json.dumps(SECRET).encode())))
+    client = client_of(cluster, 2)
+    assert client.call("KEYS", "dynamodb:*") == []
+    assert call(lambda record: record.create()).response.body
+    assert remove_copies(cluster) == []
+    assert call(lambda record: record.create()) == Completion()
+
+
+def take_secrets(cluster):
+    """Remove values with commands that return them, at each node."""
+    client_of(cluster, 1).call("KV.BUCKET", "strict", "conflicts=none")
+    cluster.until_steady()
+    for node in cluster.nodes:
+        client = client_of(cluster, node)
+        for store, take in [("SET", "GETDEL"), ("RPUSH", "LPOP"), ("SADD", "SPOP")]:
+            client.call(store, f"strict:{node}{take}", SECRET)
+            assert client.call(take, f"strict:{node}{take}") == SECRET.encode()
+        client.call("SET", f"strict:{node}", SECRET)
+        assert client.multi([("GET", f"strict:{node}"), ("DEL", f"strict:{node}")]) == [SECRET.encode(), 1]
+    assert records_with_secret(cluster)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_compaction_erases_the_replies_that_replica_groups_store(restarts):
+    cluster = TableCluster(5)
+    take_secrets(cluster)
+    if restarts:
+        cluster.kill(2)
+        cluster.come_back(2)
+        cluster.world.run(5_000)
+    assert remove_copies(cluster) == []
+    assert not stored_keys(cluster)
+
+
+def test_a_compaction_is_incomplete_if_a_sender_cannot_release_its_replies():
+    cluster = TableCluster(level=LEVEL_0_17)
+    take_secrets(cluster)
+    assert remove_copies(cluster)
