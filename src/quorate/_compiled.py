@@ -91,6 +91,7 @@ CONSTANTS: Final = (
     "quorate/interface/partial_transactions.py",
     "quorate/interface/store.py",
     "quorate/metadata/bucket_epochs.py",
+    "quorate/metadata/restores.py",
     "quorate/metadata/table_names.py",
     "quorate/metadata/users.py",
     "quorate/net/compression.py",

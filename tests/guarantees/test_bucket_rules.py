@@ -35,7 +35,7 @@ SHRINKING_ROUTES = {"ttl": "EXPIRE b:k 900", "pop": "SPOP b:set", "deletes": "DE
 CONTENTS = ("MGET a:k a:source b:k b:n", "SCARD b:set", "TTL b:k")
 
 
-def hold_for_restore(cluster, monkeypatch):
+def hold_writes(cluster, monkeypatch):
     for node in cluster.nodes.values():
         node.router.write_holds.hold(b"b", 3_600_000)
 
@@ -58,7 +58,7 @@ def set_property(text):
 
 RULES = [
     pytest.param(set_property("read_only=true"), "read-only", {}, id="read_only"),
-    pytest.param(hold_for_restore, "restore", {}, id="restore"),
+    pytest.param(hold_writes, "another region", {}, id="hold"),
     pytest.param(set_property("max_size=1KB"), "OOM", SHRINKING_ROUTES, id="max_size"),
     pytest.param(add_rule_to_gate, "forbidden", ELEMENT_ROUTES | SHRINKING_ROUTES, id="new", marks=pytest.mark.sources),
 ]

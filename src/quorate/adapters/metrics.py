@@ -400,6 +400,8 @@ SERIES: tuple[Series, ...] = (
     _gauge("quorate_last_backup_seconds",
            "When the last good backup began, in seconds since 1970; absent before the first. Survives restarts.",
            lambda facts: facts.report.get("last_backup_s")),
+    _gauge("quorate_unfinished_restores", "Restores that are running, or were interrupted.",
+           lambda facts: facts.report.get("unfinished_restores", 0)),
     _gauge("quorate_history_latest_seconds",
            "The latest second that `restore --to` can load for all buckets, in seconds since 1970, or 0. Absent "
            "without a history.",

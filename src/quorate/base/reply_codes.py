@@ -31,6 +31,7 @@ class ReplyCode(StrEnum):
     NO_COPY_STORED = "no-copy-stored"
     PLAN_IN_PROGRESS = "plan-in-progress"
     MAY_BE_CUT_OFF = "may-be-cut-off"
+    RESTORING = "restoring"
     NOT_ADMIN = "not-admin"
     NOT_AN_INTEGER = "not-an-integer"
     NOT_A_FLOAT = "not-a-float"

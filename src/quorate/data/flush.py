@@ -28,7 +28,7 @@ from quorate.data import events
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
-from quorate.data.listing import NamePages, list_writable_if_few
+from quorate.data.listing import NamePages, list_writable_if_few, require_listable
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Session
 from quorate.data.types import generic
@@ -92,6 +92,7 @@ class Flush:
         self._wildcards = [wildcard_name(right[:-1]) for right in among if right.endswith(b"*")]
 
     async def run(self) -> Flushed:
+        require_listable(self._cluster, self._pattern, self._session.account.rights(True))
         deleted = await self._delete_keys()
         if self._cluster.quotas.full:  # The client's next write should find the room.
             await steps.Wait[None](self._cluster.quotas.refresh)

@@ -19,7 +19,7 @@ from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
-from quorate.data.session import Failed, Session
+from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.types import generic
 from quorate.interface.reports.bucket_sizes import ClusterSizes
 from quorate.interface.store import Store
@@ -162,10 +162,18 @@ async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
     return found
 
 
+def require_listable(node: Store, pattern: KeyPattern, rights: list[bytes]) -> None:
+    """Raise `Failed` if a listing would be refused. Commands that may do without one call this first."""
+    if pattern.buckets(rights) != []:
+        raise_if_failure(node.gate.listing_refusal(pattern.request(pattern.bucket, 1, "", rights)))
+
+
 async def count(session: Session, node: Store, database: int) -> int:
     """Count the keys of a database. They are all listed only if they are few, or the nodes' counters cannot tell."""
     among = [databases.BUCKETS[database]] if database else session.account.rights(False)
-    pages = NamePages(session, KeyPattern(b"*", database, node.gate.table_buckets()))
+    pattern = KeyPattern(b"*", database, node.gate.table_buckets())
+    require_listable(node, pattern, session.account.rights(False))
+    pages = NamePages(session, pattern)
     listed = 0
     if await steps.Wait[float](node.admin.estimate_keys) < LISTED_KEYS_MAX:
         listed = await _count_for_a_while(session, pages)  # The counters would have to wait for other keys' syncs.

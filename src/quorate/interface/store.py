@@ -148,13 +148,22 @@ class HistoryBounds(NamedTuple):
 
 
 class Gate(Protocol):
-    """The rules by which buckets refuse writes (`node.common.parts.write_gate`)."""
+    """The rules by which buckets refuse requests (`node.common.parts.write_gate`)."""
 
     def table_buckets(self) -> Mapping[bytes, None]:
         """The buckets that are reserved for DynamoDB's API (`data.tables.internal_keys`)."""
 
     def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
         """The failure that `request` would get from its bucket now."""
+
+    def read_refusal(self, bucket: bytes) -> Failure | None:
+        """The failure for reads of a bucket that is being restored. `ALL_BUCKETS` gets it only if all are."""
+
+    def listing_refusal(self, request: KeysRequest) -> Failure | None:
+        """The failure for a listing that includes a bucket that is being restored."""
+
+    def export_refusal(self, bucket: bytes) -> Failure | None:
+        """The failure for an export, which would pass for complete even while the bucket serves during a merge."""
 
 
 class Refusals(Protocol):

@@ -30,7 +30,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_epoch_of, bucket_name, stored_bucket
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
-from quorate.base.ranges import COUNT_MAX, Bucket, BucketOrAll, Count, Text
+from quorate.base.ranges import COUNT_MAX, Bucket, BucketOrAll, Count, Reason, Text
 
 ENTRIES_MAX: Final = 20_000
 """The most buckets that can have their own `EpochEntry`. A bucket gets one when it is deleted or replaced
@@ -39,6 +39,7 @@ FREED_TOGETHER_MAX: Final = 128
 """The most empty buckets whose entries are removed in one ring change."""
 LOSSES_MAX: Final = 256
 LOSS_NAMES_MAX: Final = 8
+RESTORES_MAX: Final = 64
 LOAD_CANCELLED_ERROR: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
 NOTHING_KEPT_ERROR: Final = "there is nothing to roll back to"
 _WILDCARD_SUFFIX: Final = b"*:"
@@ -127,6 +128,20 @@ class Loss(msgspec.Struct, frozen=True, array_like=True):
     until_ms: Count
 
 
+class Restore(msgspec.Struct, frozen=True):
+    """A restore of whole buckets that is neither finished nor aborted (`restores`)."""
+
+    mode: Literal["load", "merge", "replace"]
+    """`load` fills empty buckets. The others are the options of `quorate restore`."""
+    buckets: Annotated[tuple[BucketOrAll, ...], Meta(min_length=1, max_length=ENTRIES_MAX)]
+    loading: Annotated[tuple[BucketOrAll, ...], Meta(max_length=ENTRIES_MAX)]
+    """The buckets that refuse clients."""
+    command: Reason
+    """The shell command that finishes it."""
+    staged: Count = 0
+    """The id of the epoch that it fills, once it has one."""
+
+
 class EpochEntry(msgspec.Struct, frozen=True, array_like=True):
     """The ids of one bucket's live, previous and staged epochs."""
 
@@ -161,7 +176,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     shared: EpochEntry = EpochEntry()
     buckets: Annotated[dict[Bucket, EpochEntry], Meta(max_length=ENTRIES_MAX)] = {}
     changed: Count = 0
-    """The ring version in which any entry last changed."""
+    """The ring version in which any entry, or `restores`, last changed."""
     swapped: Count = 0
     """The ring version of the last swap or rollback."""
     closed: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)] | UnsetType = UNSET
@@ -181,6 +196,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     """The changes to which entries refer, by id. Unset if there are none."""
     losses: Annotated[list[Loss], Meta(max_length=LOSSES_MAX)] | UnsetType = UNSET
     """Unset if there are none."""
+    restores: Annotated[dict[Count, Restore], Meta(max_length=RESTORES_MAX)] | UnsetType = UNSET
+    """The unfinished restores, by the ring version that started them. Unset if there are none. Since level 17."""
 
     @property
     def complete_after(self) -> int:
@@ -255,22 +272,35 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         entries |= {name: self.entry(name) for name in names_matching(names, spared)}
         return self._with_entries(entries.pop(ALL_BUCKETS, self.shared), entries, version)
 
-    def with_staged(self, name: bytes, version: int) -> BucketEpochs:
-        """Give the bucket an empty staged epoch for a load to fill, with the id `version`. It replaces any earlier
+    def with_staged(self, names: Collection[bytes], version: int) -> BucketEpochs:
+        """Give each bucket an empty staged epoch for a load to fill, with the id `version`. It replaces any earlier
         one."""
-        return self._with_entries_changed(name, version, lambda entry: replace(entry, staged=version))
+        return self._with_entries_changed(names, version, lambda entry: replace(entry, staged=version))
 
-    def without_staged(self, name: bytes, staged: int, version: int) -> BucketEpochs:
+    def without_staged(self, names: Collection[bytes], staged: int, version: int) -> BucketEpochs:
         return self._with_entries_changed(
-            name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry
+            names, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry
         )
 
-    def swapped_in(self, staged: Mapping[bytes, int], version: int) -> BucketEpochs:
-        """Make the staged epochs with these ids live. In each bucket, the live epoch becomes the previous one."""
+    def _check_staged(self, staged: Mapping[bytes, int]) -> Mapping[bytes, int]:
+        """Return `staged` with each entry that `ALL_BUCKETS` covers. Raises `CallerError` if an epoch is gone."""
         if ALL_BUCKETS in staged:
             staged = {**dict.fromkeys(self.buckets, staged[ALL_BUCKETS]), **staged}
         if any(self.entry(name).staged != number for name, number in staged.items()):
             raise CallerError(LOAD_CANCELLED_ERROR)
+        return staged
+
+    def filled(self, staged: Mapping[bytes, int], version: int) -> BucketEpochs:
+        """Make the staged epochs of empty buckets live. Unlike `swapped_in`, this keeps their previous epochs."""
+        entries = self.buckets | {
+            name: replace(self.entry(name), live=number, staged=None, changed=version, rolled_back=0)
+            for name, number in self._check_staged(staged).items()
+        }
+        return self._with_entries(entries.pop(ALL_BUCKETS, self.shared), entries, version)
+
+    def swapped_in(self, staged: Mapping[bytes, int], version: int) -> BucketEpochs:
+        """Make the staged epochs with these ids live. In each bucket, the live epoch becomes the previous one."""
+        staged = self._check_staged(staged)
         entries = self.buckets | {
             name: EpochEntry(number, self.entry(name).live, changed=version) for name, number in staged.items()
         }
@@ -294,10 +324,10 @@ class BucketEpochs(msgspec.Struct, frozen=True):
                 return entry  # This bucket has already been rolled back individually.
             return EpochEntry(entry.previous, entry.live, entry.staged)
 
-        return replace(self._with_entries_changed(name, version, swap), swapped=version)
+        return replace(self._with_entries_changed([name], version, swap), swapped=version)
 
     def without_previous(self, name: bytes, version: int) -> BucketEpochs:
-        return self._with_entries_changed(name, version, EpochEntry.without_previous)
+        return self._with_entries_changed([name], version, EpochEntry.without_previous)
 
     def with_undos(self, entries: Mapping[bytes, EpochEntry], undos: Mapping[int, Undo], version: int) -> BucketEpochs:
         """Replace all entries, including that of `ALL_BUCKETS`, and add the `undos` to which they refer."""
@@ -339,13 +369,14 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return replace(self, undos={number: one for number, one in self.undos.items() if number in used} or UNSET)
 
     def _with_entries_changed(
-        self, name: bytes, version: int, change: Callable[[EpochEntry], EpochEntry]
+        self, names: Collection[bytes], version: int, change: Callable[[EpochEntry], EpochEntry]
     ) -> BucketEpochs:
         def changed(entry: EpochEntry) -> EpochEntry:
             return replace(change(entry), changed=version)
 
-        if name != ALL_BUCKETS:
-            return self._with_entries(self.shared, {**self.buckets, name: changed(self.entry(name))}, version)
+        if ALL_BUCKETS not in names:
+            entries = {name: changed(self.entry(name)) for name in names}
+            return self._with_entries(self.shared, self.buckets | entries, version)
         return self._with_entries(
             changed(self.shared), {one: changed(entry) for one, entry in self.buckets.items()}, version
         )

@@ -13,6 +13,7 @@ from quorate.base.plain_text import printable
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.metadata.bucket_epochs import EpochEntry, is_wildcard
 from quorate.metadata.contents import ClusterMetadata
+from quorate.metadata.restores import unfinished
 from quorate.metadata.vote_changes import majority_change
 
 EVENTS_PER_RING_MAX: Final = 8
@@ -22,7 +23,15 @@ NEW_VERSION_MESSAGE: Final = "now using ring version %d"
 
 def ring_events(before: ClusterMetadata, after: ClusterMetadata) -> list[str]:
     """Return lines such as "bucket carts deleted". Bookkeeping, such as a plan's next stage, gives none."""
-    kinds = (_member_events, _cluster_events, _content_events, _property_events, _user_events, _index_events)
+    kinds = (
+        _member_events,
+        _cluster_events,
+        _content_events,
+        _restore_events,
+        _property_events,
+        _user_events,
+        _index_events,
+    )
     events = list(islice(chain.from_iterable(kind(before, after) for kind in kinds), EVENTS_PER_RING_MAX + 1))
     if len(events) > EVENTS_PER_RING_MAX:
         events[-1] = f"ring version {after.ring.version} has further changes"
@@ -101,6 +110,13 @@ def _epoch_event(old: EpochEntry, new: EpochEntry) -> str:
     if new.staged != old.staged:
         return "no longer being loaded" if new.staged is None else "being loaded"
     return "pruned" if new.previous != old.previous else ""
+
+
+def _restore_events(before: ClusterMetadata, after: ClusterMetadata) -> Iterator[str]:
+    old = unfinished(before.bucket_epochs)
+    new = unfinished(after.bucket_epochs)
+    for number in sorted(old.keys() ^ new.keys()):
+        yield f"restore {number} {'started' if number in new else 'ended'}"
 
 
 def _property_events(before: ClusterMetadata, after: ClusterMetadata) -> Iterator[str]:

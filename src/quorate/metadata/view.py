@@ -22,6 +22,7 @@ from quorate.metadata.placement.joint import JointPlacement, JointPlacements
 from quorate.metadata.placement.leaders import Leaders
 from quorate.metadata.placement.regions import region_of, regions_of
 from quorate.metadata.plans.succession import converted_bucket
+from quorate.metadata.restores import LoadingBuckets
 from quorate.metadata.ring_changes import RingChanges
 from quorate.metadata.table_names import table_buckets
 from quorate.metadata.undo import KeptVersions
@@ -98,6 +99,8 @@ class NodeView(ClusterView):
         self.has_bucket_epochs = metadata.bucket_epochs.changed > 0
         """True once any bucket has been deleted or replaced. From then on, a bucket's name in storage may have a
         suffix, its *epoch*, that separates its new contents from the old (`metadata.bucket_epochs`)."""
+        self.loading = LoadingBuckets(self.bucket_epochs) if self.bucket_epochs.restores else None
+        """None unless a restore is unfinished."""
         self.read_ring = read_ring(ring)
         if self.is_member:
             self.region = region_of(ring, self._self_number)
@@ -234,6 +237,10 @@ class NodeView(ClusterView):
         """True if the running plan may move or convert the storage key."""
         plan = self.ring.transition
         return plan is not None and not self.is_unchanged_since(plan.began - 1, key)
+
+    def is_loading(self, bucket: bytes) -> bool:
+        """True if the bucket refuses clients until its restore has ended. `bucket` may end in an epoch."""
+        return self.loading is not None and self.loading.refuses(bucket)
 
     def is_retired(self, key: bytes) -> bool:
         return self.has_bucket_epochs and self.bucket_epochs.is_retired(bucket_of_storage_key(key))

@@ -32,6 +32,7 @@ from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.interface.store import ExpiryRequest
 from quorate.metadata.current_ring import CurrentRing
+from quorate.metadata.restores import RESTORING
 from quorate.metadata.view import NodeView
 from quorate.node.available.expiry.operation import ExpiryOperation, ExpiryReply
 from quorate.node.available.leases.service import Leases
@@ -86,6 +87,9 @@ class Router(NodeContext):
     def get(self, request: GetRequest, reply: GetReply, limit: Limit | None = None) -> None:
         if limit is None:
             if self._cold_reads.is_on and self.cold_requests.parks(request, reply, self.get):
+                return
+            if self.view.loading is not None and self.view.is_loading(request.bucket):
+                reply(RESTORING)
                 return
             limit = Limit(self.ports.clock)
             traffic = self.load.traffic

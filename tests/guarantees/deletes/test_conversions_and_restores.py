@@ -12,8 +12,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import PAGES_KEPT_MS, PAGES_STAGED_MS
-from quorate.cli.recovery.restore_checks import MergeSources
-from quorate.cli.recovery.write_hold import buckets_to_hold
+from quorate.cli.recovery.restore_checks import MergeSources, loading_during_merge
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decode_record, encode_record
@@ -553,4 +552,4 @@ def test_a_restore_determines_the_source_of_each_backed_up_bucket() -> None:
     assert own.of(b"b", b"b") is Source.OWN_REGISTERS
     assert own.of(b"b", b"copy") is foreign.of(b"b", b"b") is Source.REGISTERS
     assert own.of(b"other", b"b") is Source.WRITABLE
-    assert buckets_to_hold({b"b": "lww", b"c": "lww", b"d": "none"}, own.had_registers) == [b"b", b"d"]
+    assert loading_during_merge({b"b": "lww", b"c": "lww", b"d": "none"}, own.had_registers) == [b"b", b"d"]

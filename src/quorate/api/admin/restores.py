@@ -11,6 +11,7 @@ from quorate.api.admin.caller import Caller, serves
 from quorate.api.arguments import content_type, parse_cursor
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import check_key, split_name, stored_bucket
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.steps import Wait
@@ -39,23 +40,29 @@ from quorate.interface.calls.restores import (
     ReadStates,
     ReadTimes,
     RestoredKeys,
-    RestoreRecords,
     StageRecords,
 )
-from quorate.interface.store import KeysRequest
+from quorate.interface.store import KeysRequest, Store
+from quorate.metadata.restores import RESTORE_ENDED_ERROR, restores_into
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 
-@serves(RestoreRecords, MergeRecords, StageRecords)
-async def _restore_records(
-    call: RestoreRecords | MergeRecords | StageRecords, caller: Caller
-) -> RestoredKeys | Failure:
+@serves(MergeRecords, StageRecords)
+async def _restore_records(call: MergeRecords | StageRecords, caller: Caller) -> RestoredKeys | Failure:
     staged = call.id if isinstance(call, StageRecords) else 0
     source = call.source if isinstance(call, MergeRecords) else None
     named = [(*split_name(name), body) for name, body in call.records]
+    if source is not None and not _is_merging(caller.store, {bucket for bucket, _, _ in named}):
+        raise CallerError(RESTORE_ENDED_ERROR)
     records = [(stored_bucket(bucket, staged), key, body) for bucket, key, body in named]
     caller.store.notifications.doubt()
     return await Wait[RestoredKeys | Failure](partial(caller.store.admin.restore, records, source=source))
+
+
+def _is_merging(store: Store, buckets: set[bytes]) -> bool:
+    """False if the merge into `buckets` has ended. Below `LEVEL_0_18`, the ring does not list merges."""
+    restores = restores_into(store.admin.undo.versions().epochs, buckets)
+    return store.level() < LEVEL_0_18 or any(one.mode == "merge" for one in restores.values())
 
 
 @serves(LoadRows)

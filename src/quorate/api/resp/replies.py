@@ -202,7 +202,7 @@ def failure(result: Failure) -> bytes:
         case "wrong type":
             return _WRONG_TYPE_REPLY
         case "unavailable" | "stale":
-            return error("UNAVAILABLE", message, word)
+            return error("LOADING" if result.code is Code.RESTORING else "UNAVAILABLE", message, word)
         case "overloaded":
             return error("OVERLOADED", f"retry-after-ms={result.retry_after_ms} {message}")
         case "unknown":

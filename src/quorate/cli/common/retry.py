@@ -12,6 +12,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from quorate.base.errors import OutcomeUnknown, Overloaded, Unavailable
+from quorate.base.reply_codes import ReplyCode
 
 RETRY_S_DEFAULT = 60.0
 ATTEMPT_MIN_S = 1.0
@@ -43,6 +44,8 @@ class RetryWindow:
             except (Unavailable, OutcomeUnknown) as error:
                 if only_overloaded and not isinstance(error, Overloaded):
                     raise
+                if error.code == ReplyCode.RESTORING:  # A restore may take hours, or wait for an operator.
+                    raise Unavailable(str(error)) from None
                 if time.monotonic() - self._succeeded_at > self._window_s:
                     raise Unavailable(
                         f"nothing succeeded for {self._window_s:.0f} s; the last error: {error}"

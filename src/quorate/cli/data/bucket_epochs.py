@@ -37,7 +37,7 @@ from quorate.interface.calls.buckets import (
 from quorate.interface.reports.buckets import EpochIds
 from quorate.interface.undo import RollbackPreview
 
-_COMMIT_TIMEOUT_MS: Final = 300_000
+COMMIT_TIMEOUT_MS: Final = 300_000
 """How long to retry making a staged epoch live. That can take minutes if other regions are still receiving the data."""
 
 force_option = click.option(
@@ -60,7 +60,7 @@ def staged_replacement(buckets: Iterable[bytes], cluster: Cluster, force: bool =
         for bucket in buckets:
             staged[bucket] = cluster.call(StageEpoch(bucket, force)).staged or 0
         yield staged
-        with cluster.link(patience_ms=_COMMIT_TIMEOUT_MS) as link:
+        with cluster.link(patience_ms=COMMIT_TIMEOUT_MS) as link:
             warn_of_unreached(link.call(SwapEpochs(staged, force)))
     except BaseException:
         # This spares epochs that have become live. If it fails, the next load drops the others.

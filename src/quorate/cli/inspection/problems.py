@@ -12,6 +12,7 @@ from quorate.cli.output.regions import regions_behind, small_region_warnings
 from quorate.cli.output.tables import duration_text, names_text
 from quorate.interface.reports.documents import ClusterDocument, MemberStatus
 from quorate.interface.reports.node_report import BEING_FILLED, NodeReport
+from quorate.interface.reports.restores import describe_with_remedies
 from quorate.metadata.plans.risks import Risk
 
 BACKLOG_SHOWN_MIN = 1_000
@@ -25,6 +26,7 @@ COMPARISON_OVERDUE_S = 3_600
 def problems_of(status: ClusterDocument) -> list[str]:
     """Return one line for each problem in `status`. Nodes with the same problem share a line."""
     return [
+        *map(describe_with_remedies, status.restores),
         *network_lines(status),
         *_unhealthy_node_lines(status),
         *overload_lines(status),

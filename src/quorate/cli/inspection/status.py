@@ -85,8 +85,8 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     latencies. A worker in trouble also gets its own line. --json has more detail, and includes the output of
     `quorate transfers` and `quorate staleness`.
 
-    Exits with 1 if a node is down, is not ready, cannot vote or has a slow or hung disk, or if a bucket refuses
-    requests because too few nodes are left. Overload does not change the exit code.
+    Exits with 1 if a node is down, is not ready, cannot vote or has a slow or hung disk, if a bucket refuses
+    requests because too few nodes are left, or if a restore is unfinished. Overload does not change the exit code.
     """
     with cluster.link() as link:
         status = link.call(ShowStatus())
@@ -108,9 +108,8 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     reports = [member.report for member in status.members]
     are_all_ready = all(one.state == "up" and not (one.not_ready_because or one.cannot_vote_because) for one in reports)
     are_disks_healthy = all(one.disk_state == "healthy" for one in reports)
-    return (
-        OK if are_all_ready and are_disks_healthy and not any(warning.refused for warning in status.warnings) else ERROR
-    )
+    are_buckets_complete = not status.restores and not any(warning.refused for warning in status.warnings)
+    return OK if are_all_ready and are_disks_healthy and are_buckets_complete else ERROR
 
 
 def _print_status(

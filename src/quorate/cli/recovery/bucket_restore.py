@@ -1,9 +1,13 @@
 """Restores whole buckets: reads all parts of a backup as one sorted stream, and sends each key's merged record.
 
-The cluster merges these records with its own, so a restore can be repeated, and the cluster can have any size. A merge
-respects later writes and deletes: in a bucket that is in use, old values would not return, or would appear as siblings.
-So a bucket that holds data is refused without `--merge`. While an empty bucket is restored, the nodes refuse clients'
-writes to it.
+| mode | target | records go to | buckets that refuse clients |
+|---|---|---|---|
+| load | empty | a staged epoch | all |
+| replace | any | a staged epoch | the empty ones |
+| merge | any | the live epoch, where later writes and deletes win | those with `conflicts=none` |
+
+The ring lists the restore until it has finished (`unfinished`). A replacement that refuses no client needs no entry,
+because its interruption changes nothing.
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Final
@@ -21,9 +25,9 @@ import click
 import msgspec
 
 from quorate.base.errors import CallerError, Unavailable
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.connections.bucket_sizes import fetch_sizes, losses_in_bucket, losses_of_kept_keys
@@ -41,6 +45,8 @@ from quorate.cli.recovery.restore_checks import (
     SkippedBuckets,
     check_feature_level,
     check_tombstones_are_kept,
+    fetch_conflict_modes,
+    loading_during_merge,
     report_revived_buckets,
     run_checks,
 )
@@ -55,11 +61,12 @@ from quorate.cli.recovery.restored_settings import restore_settings
 from quorate.cli.recovery.saved_keys import ExpiredKeys
 from quorate.cli.recovery.sources import Destination, States
 from quorate.cli.recovery.table_copies import without_table_ttl
-from quorate.cli.recovery.write_hold import HELD_BUCKETS_MAX, buckets_to_hold, fetch_conflict_modes, writes_held
+from quorate.cli.recovery.unfinished import ListedRestore, restore_of
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.interface.calls.access import ListUsers
 from quorate.interface.calls.reports import ShowRing, ShowStatus
 from quorate.interface.calls.restores import BeginRestore, RestoreTarget
+from quorate.metadata.bucket_epochs import Restore
 from quorate.metadata.default_settings import buckets_to_restore
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.parts import Backup
@@ -93,12 +100,13 @@ class _Result(msgspec.Struct, frozen=True):
 @dataclass
 class BucketRestore:
     """One restore with its options. `buckets` is `[ALL_BUCKETS]` for the whole cluster. Only one bucket can get a
-    `new_name`."""
+    `new_name`. `command` is the shell command that repeats the restore."""
 
     destination: Destination
     states: States
     buckets: list[bytes]
     new_name: bytes
+    command: str
     merge: bool
     replace: bool
     expired_ttl_s: int | None
@@ -118,14 +126,10 @@ class BucketRestore:
         """Return False if keys were left out."""
         self._targets = {source: self.new_name or source for source in self.buckets}
         self._is_whole = self.buckets == [ALL_BUCKETS]
-        if len(self.buckets) > HELD_BUCKETS_MAX and not self.replace:
-            raise CallerError(
-                f"the nodes can hold back writes to only {HELD_BUCKETS_MAX} named buckets. Restore them in parts, or "
-                "use --replace"
-            )
-        self._members = self._read_members()
+        self._read_cluster()
         self._is_empty_by_source = {source: self._is_empty(target) for source, target in self._targets.items()}
         self._check_targets()
+        self._check_level()
         if self.replace:
             self._restore_properties(only_checks=True)
         warn_about_limits(self.cluster, [self.new_name] if self.new_name else self.backup.buckets)
@@ -154,37 +158,31 @@ class BucketRestore:
         backup = self.backup
         cluster = self.cluster
         began = time.monotonic()
-        backed_up = backup.newest.cluster()
-        with ExitStack() as stack:
-            if not (self.merge or self.replace):
-                stack.enter_context(writes_held(self._members, cluster, list(self._targets.values())))
-                self._check_again()
+        listed = self._start()
+        with listed.finishing() if listed else nullcontext():
+            if listed:
+                self._check_again(listed)
             empty = all(self._is_empty_by_source.values())
+            # Settings such as `maxmemory` could harm the keys that clients use until the swap.
+            settings_wait = self.replace and not empty
             later = self._restore_properties()
-            if self.merge and (held := self._buckets_to_hold()):
-                stack.enter_context(writes_held(self._members, cluster, held))
-                # Check again, because a client may have written before the hold began.
-                self.whole.check_merge(self._is_empty)
             for source, target in self._targets.items():
-                restore_indexes(backed_up.indexes, source, target, cluster)
+                restore_indexes(backup.newest.cluster().indexes, source, target, cluster)
             with cluster.link() as link:
                 adds_users = empty and self._is_whole if self.users is None else self.users
                 added = restore_users(backup.users, link) if adds_users else []
                 present_users = link.call(ListUsers())
-            loader = self._load_and_swap() if self.replace else self._load()
-        self.whole.check_result(loader.displaced)
-        set_after_swap(later, cluster)
-        if not self.replace:
+            loader = self._merge() if self.merge else self._load_staged(listed)
+            if not settings_wait:
+                self._restore_settings(empty)
+        if self.merge:  # A table's description can be read only when the table serves.
             renew_streams(loader.tables, cluster)
+        if settings_wait:
+            set_after_swap(later, cluster)
+            self._restore_settings(True)
         self.left_out.report()
-        applies = empty or self.replace
-        for source, target in self._targets.items():
-            restore_read_only(backed_up.buckets, source, target, cluster, applies or self._is_empty_by_source[source])
-        if self._is_whole:
-            with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
-                restore_settings(backed_up, link, applies)
-            if skipped := ", ".join(sorted(backup.users.keys() - present_users)):
-                click.echo(printable(f"users not restored: {skipped}. --users adds them"), err=True)
+        if self._is_whole and (skipped := ", ".join(sorted(backup.users.keys() - present_users))):
+            click.echo(printable(f"users not restored: {skipped}. --users adds them"), err=True)
         totals = loader.totals
         result = _Result(
             backup.id,
@@ -211,11 +209,39 @@ class BucketRestore:
             for source, target in self._targets.items():
                 yield from losses_in_bucket(link, target, _describe_replacement(backup, source, revives))
 
-    def _read_members(self) -> list[Member]:
-        """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
+    def _read_cluster(self) -> None:
+        """Raises `CallerError` if the cluster's feature level is too low for this backup."""
         with self.cluster.link() as link:
-            check_feature_level(self.backup, link.call(ShowStatus()).feature_level)
-            return link.call(ShowRing()).members
+            status = link.call(ShowStatus())
+            self._members = link.call(ShowRing()).members
+        check_feature_level(self.backup, status.feature_level)
+        self._can_be_listed = status.feature_level >= LEVEL_0_18
+        self._superseded = restore_of(self._targets.values(), status.restores)
+
+    def _check_level(self) -> None:
+        if not (self._can_be_listed or self.replace) and self._loading_buckets():
+            raise CallerError(
+                f"nothing was restored: below feature level {LEVEL_0_18}, clients would find keys missing during this "
+                "restore. Upgrade all nodes, and run `quorate level raise`. Or stop the clients, and use --replace"
+            )
+
+    def _start(self) -> ListedRestore | None:
+        """List the restore in the ring, if it needs that, and the feature level allows it."""
+        loading = self._loading_buckets()
+        if not self._can_be_listed or (self.replace and not loading and self._superseded is None):
+            return None
+        mode: Final = "merge" if self.merge else "replace" if self.replace else "load"
+        return ListedRestore(Restore(mode, tuple(self._targets.values()), tuple(loading), self.command), self.cluster)
+
+    def _restore_settings(self, applies: bool) -> None:
+        """Apply the settings that would hinder the load. Unless it `applies`, only report those of used buckets."""
+        backed_up = self.backup.newest.cluster()
+        for source, target in self._targets.items():
+            is_applied = applies or self._is_empty_by_source[source]
+            restore_read_only(backed_up.buckets, source, target, self.cluster, is_applied)
+        if self._is_whole:
+            with self.cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
+                restore_settings(backed_up, link, applies)
 
     def _prepare_members(self, bucket: bytes) -> list[RestoreTarget]:
         """Prepare every member for the restore, and return their replies. Raises `Unavailable` if one is down. A dry
@@ -236,12 +262,19 @@ class BucketRestore:
     def _is_empty(self, bucket: bytes) -> bool:
         return all(state.empty for state in self._prepare_members(bucket))
 
-    def _check_again(self) -> None:
-        """Repeat the checks if a client has written to an empty bucket before the hold began."""
+    def _check_again(self, listed: ListedRestore) -> None:
+        """Repeat the checks, because a client may have written to an empty bucket before the restore started."""
         before = self._is_empty_by_source
         self._is_empty_by_source = {source: self._is_empty(target) for source, target in self._targets.items()}
-        if self._is_empty_by_source != before:
-            self._check_targets()
+        try:
+            if self._is_empty_by_source != before:
+                self._check_targets()
+            elif self.merge:
+                self._check_merge()
+        except CallerError:
+            if self._superseded is None:
+                listed.abort()
+            raise
 
     def _check_targets(self) -> None:
         """Decide which buckets to load, and how. Refuse if deleted keys could return, or transactions be split."""
@@ -259,8 +292,7 @@ class BucketRestore:
             what = f"bucket {used[0].decode(errors='replace')}" if used[0] else "the cluster"
             raise CallerError(
                 f"{what} already holds data. To restore into another bucket, add --bucket BUCKET --as NAME. To fill "
-                "in only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, "
-                "add --replace"
+                "in only what is missing, add --merge. To return to the backup, add --replace"
             )
 
     def _check_transactions(self) -> None:
@@ -269,6 +301,11 @@ class BucketRestore:
         )
         self.whole.check_backup()
         if self.merge:
+            self._check_merge()
+
+    def _check_merge(self) -> None:
+        """An unfinished run of this command has passed the check, and no client has written those buckets since."""
+        if self._superseded is None or self._superseded.finish_command != self.command:
             self.whole.check_merge(self._is_empty)
 
     def _check_revived_keys(self, source: bytes, target: bytes) -> None:
@@ -304,24 +341,37 @@ class BucketRestore:
                 )
         return later
 
-    def _buckets_to_hold(self) -> list[bytes]:
+    def _loading_buckets(self) -> list[bytes]:
+        if not self.merge:
+            return [target for source, target in self._targets.items() if self._is_empty_by_source[source]]
         with self.cluster.link() as link:
             conflicts = fetch_conflict_modes(self.backup, self.new_name, link)
         renamed = self.buckets[0] if self.new_name else b""
-        return buckets_to_hold(conflicts, lambda name: self.sources.had_registers(renamed or name))
+        return loading_during_merge(conflicts, lambda name: self.sources.had_registers(renamed or name))
 
-    def _load_and_swap(self) -> RecordLoader:
-        """Load the backup into staged epochs. Once all are complete, make them live together."""
-        with staged_replacement(self._targets.values(), self.cluster) as staged:
-            loader = self._load(staged)
-            if not self.destination.accepts_incomplete:
+    def _merge(self) -> RecordLoader:
+        loader = self._load()
+        self.whole.check_result(loader.displaced)
+        return loader
+
+    def _load_staged(self, listed: ListedRestore | None) -> RecordLoader:
+        """Load the backup into staged epochs. They become live when `listed` finishes, or without it immediately."""
+        staging = nullcontext(listed.stage()) if listed else staged_replacement(self._targets.values(), self.cluster)
+        with staging as staged:
+            try:
+                loader = self._load(staged)
+            except Unavailable, KeyboardInterrupt:
+                if listed is None:
+                    show_message("nothing was replaced", err=True)
+                raise
+            if self.replace and not self.destination.accepts_incomplete:
                 loader.check_sizes()
             for table in loader.tables:
                 renew_streams([table], self.cluster, staged.get(table) or staged[ALL_BUCKETS])
         return loader
 
     def _load(self, staged: dict[bytes, int] | None = None) -> RecordLoader:
-        """Send the records. If that stops halfway, print how to continue."""
+        """Send the records to the `staged` epochs, or else merge them."""
 
         @lru_cache(BUCKETS_LISTED_MAX)
         def choose_route(bucket: bytes) -> Route:
@@ -335,21 +385,11 @@ class BucketRestore:
 
         with closing(BackupReader(self.backup, *self.buckets)) as reader:
             loader = RecordLoader(self.backup, reader, route_of)
-            try:
-                records = self._expired.handle(reader.records())
-                if self.new_name.startswith(BUCKET_PREFIX):
-                    records = without_table_ttl(records)
-                asyncio.run(loader.run(self.cluster, records, self.backup.records))
-            except Unavailable, KeyboardInterrupt:
-                progress = f"{loader.totals.restored} keys were restored. {self._resume_advice()}"
-                show_message("nothing was replaced" if staged else progress, err=True)
-                raise
+            records = self._expired.handle(reader.records())
+            if self.new_name.startswith(BUCKET_PREFIX):
+                records = without_table_ttl(records)
+            asyncio.run(loader.run(self.cluster, records, self.backup.records))
         return loader
-
-    def _resume_advice(self) -> str:
-        if self.merge:
-            return "To continue, run the same command again"
-        return "To finish the restore, run the same command with --replace"
 
 
 def _describe_replacement(backup: Backup, bucket: bytes, revives: bool) -> str:

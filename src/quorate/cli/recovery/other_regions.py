@@ -53,7 +53,7 @@ class OtherRegions:
             if self.names:
                 members = [one for one in routed_members(self._cluster) if one.region in self.names]
                 try:
-                    stack.enter_context(writes_held(members, self._cluster, [self._bucket]))
+                    stack.enter_context(writes_held(members, self._cluster, self._bucket))
                 except Unavailable as error:
                     raise Unavailable(
                         f"another region may have newer writes, so its nodes must answer: {error}"

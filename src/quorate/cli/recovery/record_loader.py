@@ -30,8 +30,7 @@ from quorate.cli.recovery.restore_progress import restore_progress
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.interface.backups.merged_records import StoredRecord
-from quorate.interface.calls.call import AdminCall
-from quorate.interface.calls.restores import MergeRecords, RestoredKeys, RestoreRecords, StageRecords
+from quorate.interface.calls.restores import MergeRecords, RestoredKeys, StageRecords
 from quorate.interface.merged_backups import Source
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BackupReader
@@ -43,8 +42,8 @@ _OPEN_BATCHES_MAX: Final = 64
 """Each staged bucket fills a batch of its own, so this bounds the memory."""
 
 
-_Target = int | Source | None
-"""The id of a staged epoch, the source of a merge, or None for a bucket that is empty."""
+_Target = int | Source
+"""The id of a staged epoch, or the source of a merge."""
 
 
 class Route(NamedTuple):
@@ -161,11 +160,8 @@ class _Batch:
     def command(self, safety: Safety = Safety.READ) -> tuple[Command, bytes]:
         """Return the command and its bucket. The command goes to a replica of its first key, since most keys in the
         batch have the same replicas."""
-        call: AdminCall[RestoredKeys] = RestoreRecords(self._records)
-        if isinstance(self._target, Source):
-            call = MergeRecords(self._target, self._records)
-        elif self._target:
-            call = StageRecords(self._target, self._records)
+        target, records = self._target, self._records
+        call = MergeRecords(target, records) if isinstance(target, Source) else StageRecords(target, records)
         first, payload = self._records[0][0], encode(*call.words())
         return Command("KV.RESTORE", payload, bytes, safety, slot_of_name(first)), split_name(first)[0]
 

@@ -10,6 +10,7 @@ import click
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.base.plain_text import quote_shell_word
 from quorate.cli.common.options import Duration, yes_option
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import INCOMPLETE, OK
@@ -18,17 +19,20 @@ from quorate.cli.recovery.key_file import key_file_option, read_keys
 from quorate.cli.recovery.keys.comparison import KeyComparison, buckets_to_read
 from quorate.cli.recovery.keys.key_restore import KeyRestore
 from quorate.cli.recovery.restore_checks import check_buckets
-from quorate.cli.recovery.sources import Destination, source_options
+from quorate.cli.recovery.sources import SOURCE_TYPE, Destination, state_options
+from quorate.cli.recovery.unfinished import ONLY_RESTORE, abort_restore
 from quorate.cli.selection.key_selection import KeySelection, parse_bucket, parse_selection
 from quorate.cli.selection.options import KeyOptions, key_options
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.interface.partial_transactions import format_bucket_list
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
+from quorate.server.backups.parts import Backup
 from quorate.server.backups.selection import Selection
 
 _BUCKET_OPTIONS: Final = ("merge", "accept_revived_keys", "users")
 """The options that apply only to whole buckets."""
+_REPEATED_FLAGS: Final = (*_BUCKET_OPTIONS, "replace", "accept_partial_transactions")
 
 
 @click.command(
@@ -37,9 +41,11 @@ _BUCKET_OPTIONS: Final = ("merge", "accept_revived_keys", "users")
     "  quorate restore /backups --to 16:59:30 --bucket carts --bucket 'shop-*' --replace --dry-run\n"
     "  quorate restore /backups --id latest --bucket carts --key alice --key bob\n"
     "  quorate restore /backups --keys-from bad.jsonl --written-between 14:05 14:30\n"
-    "  quorate restore /backups --id 20261223T161500Z --bucket carts --as carts-before",
+    "  quorate restore /backups --id 20261223T161500Z --bucket carts --as carts-before\n"
+    "  quorate restore --abort",
 )
-@source_options
+@click.argument("place", metavar="SRC", type=SOURCE_TYPE, required=False)
+@state_options
 @key_options
 @click.option("--as", "new_name", metavar="NAME", help="Load one bucket as NAME.")
 @click.option("--merge", is_flag=True, help="Load into a cluster, or a bucket, that holds data already.")
@@ -58,17 +64,27 @@ _BUCKET_OPTIONS: Final = ("merge", "accept_revived_keys", "users")
     "--users/--no-users", default=None, help="Add the backup's users.  [default: if the whole cluster is empty]"
 )
 @click.option("--dry-run", is_flag=True, help="Count what would change, and change nothing.")
+@click.option(
+    "--abort",
+    "aborted_id",
+    type=click.IntRange(ONLY_RESTORE),
+    is_flag=False,
+    flag_value=ONLY_RESTORE,
+    metavar="[ID]",
+    help="Give up the unfinished restore, or the one with this ID. Needs no SRC.",
+)
 @key_file_option
 @yes_option
 @node_options
 def restore_command(
-    place: Path | ObjectStore,
+    place: Path | ObjectStore | None,
     to: str | None,
     backup_id: str | None,
     buckets: tuple[str, ...],
     incomplete: bool,
     wanted: KeyOptions,
     new_name: str | None,
+    aborted_id: int | None,
     key_file: Path | None,
     cluster: Cluster,
     **options: Any,
@@ -80,11 +96,13 @@ def restore_command(
     --id, unless you merge. A time is 2026-12-23T16:15:00Z, 16:15 (the latest such local time), Unix seconds, an age
     such as 90m, or now. A second of the history, or a remote or encrypted backup, needs room in TMPDIR.
 
-    Whole buckets must be empty, and refuse writes until the restore ends, or for 30 seconds if it is killed. With
-    --merge, later writes and deletes win, so a backup older than `grace` is refused. With --replace, clients use the
-    present keys until all buckets are loaded, and swapped in one step. `quorate bucket rollback` undoes that. The
-    cluster keeps the bucket properties that you have set. If a bucket's n exceeds the number of nodes, it gets the
-    default n, r and w.
+    Whole buckets must be empty. They reply LOADING until the restore has finished. If it is interrupted, run it again,
+    or give it up with --abort. `quorate status` shows both commands.
+
+    With --merge, later writes and deletes win, so a backup older than `grace` is refused. Only conflicts=none buckets
+    reply LOADING. With --replace, clients use the present keys until all buckets are loaded, and swapped in one step.
+    Only empty buckets reply LOADING. `quorate bucket rollback` undoes the swap. The cluster keeps the bucket properties
+    that you have set. If a bucket's n exceeds the number of nodes, it gets the default n, r and w.
 
     --prefix, --key, --keys-from and --written-between select keys, and narrow each other. Without --bucket, write
     BUCKET:KEY. The old values become new writes, which no rollback undoes, and keys that did not exist are deleted.
@@ -96,6 +114,13 @@ def restore_command(
     The exit code is 9 if keys were left, or if the state may lack writes. Left keys are listed in restore.left.jsonl,
     for --keys-from. Before it replaces keys, the command warns, and asks or needs --yes.
     """
+    if aborted_id is not None:
+        if buckets or wanted.are_given:
+            raise click.UsageError("--abort gives up a whole restore. To choose one, give its id from `quorate status`")
+        abort_restore(aborted_id, cluster, options["dry_run"], options["yes"], options["as_json"])
+        return OK
+    if place is None:
+        raise click.MissingParameter(param_hint="'SRC'", param_type="argument")
     _check_options(wanted, buckets, options)
     destination = Destination(place, read_keys(key_file), cluster, incomplete)
     with parse_selection(buckets, wanted, destination.clock) as selection:
@@ -115,8 +140,33 @@ def restore_command(
                     check_buckets(states.saved.title, names, selection.patterns, link)
                 if target and len(names) > 1:
                     raise CallerError(f"--as renames one bucket, but --bucket matches {format_bucket_list(names)}")
-                is_whole = BucketRestore(destination, states, names, target, **options).run()
+                command = _repeating_command(destination, states.saved, buckets, new_name, key_file, options)
+                is_whole = BucketRestore(destination, states, names, target, command, **options).run()
             return INCOMPLETE if destination.report_missing_writes(states) or not is_whole else OK
+
+
+def _repeating_command(
+    destination: Destination,
+    saved: Backup,
+    buckets: tuple[str, ...],
+    new_name: str | None,
+    key_file: Path | None,
+    options: dict[str, Any],
+) -> str:
+    """Return a command that restores the same state again, from any folder. It has no address and no password."""
+    place = destination.place
+    words: list[object] = ["quorate", "restore", place.absolute() if isinstance(place, Path) else place]
+    words += ["--to", saved.moment] if saved.moment else ["--id", saved.id]
+    words += [word for bucket in buckets for word in ("--bucket", bucket)]
+    key_path = key_file and key_file.absolute()
+    values = {"--as": new_name, "--expired-ttl": options["expired_ttl_s"], "--key-file": key_path}
+    words += [word for name, value in values.items() if value is not None for word in (name, value)]
+    words += [f"--{name.replace('_', '-')}" for name in _REPEATED_FLAGS if options[name]]
+    if options["users"] is False:
+        words.append("--no-users")
+    if destination.accepts_incomplete or (saved.moment and saved.caveats):
+        words.append("--incomplete")
+    return " ".join(map(quote_shell_word, words))
 
 
 def _check_options(wanted: KeyOptions, buckets: tuple[str, ...], options: dict[str, Any]) -> None:

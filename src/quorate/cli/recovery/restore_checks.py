@@ -22,6 +22,7 @@ from quorate.cli.output.tables import show_message
 from quorate.cli.recovery.saved_keys import began_ms
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import decode_record
+from quorate.interface.calls.buckets import ListBuckets, ShowDefaults
 from quorate.interface.calls.restores import RestoreTarget
 from quorate.interface.merged_backups import Source
 from quorate.interface.partial_transactions import format_bucket_list
@@ -211,19 +212,36 @@ class MergeSources:
         self._backed_up_metadata = backup.newest.cluster()
         self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._is_same_cluster = any(state.cluster_id == self._backed_up_metadata.ring.cluster_id for state in states)
-        self._needs_merge_checks = bool(states)
 
     def had_registers(self, bucket: bytes) -> bool:
         """True if `bucket` had `conflicts=none` in any part of the backup."""
         return any(table.properties(bucket).uses_consensus for table in self._bucket_tables)
 
-    def of(self, source: bytes, target: bytes) -> Source | None:
-        """Return the origin of the records of `source` when merged into `target`, or None if they need no checks."""
-        if not self._needs_merge_checks:
-            return None
+    def of(self, source: bytes, target: bytes) -> Source:
+        """Return the origin of the records of `source` when merged into `target`."""
         if not self.had_registers(source):
             return Source.WRITABLE
         return Source.OWN_REGISTERS if self._is_same_cluster and source == target else Source.REGISTERS
+
+
+def fetch_conflict_modes(backup: Backup, target: bytes, link: Link) -> dict[bytes, str]:
+    """Return the current `conflicts` of each bucket that a merge loads. The empty name stands for all other buckets."""
+    configured, defaults = link.call(ListBuckets()), link.call(ShowDefaults())
+    names = [target] if target else sorted(backup.buckets)
+    # The backup's list of buckets was truncated, so add the empty name, which stands for the rest.
+    if len(names) >= BUCKETS_LISTED_MAX:
+        names = [b"", *(name.encode() for name in configured), *backup.newest.cluster().buckets.buckets]
+    return {name: configured.get(name.decode(errors="replace"), defaults).conflicts for name in names}
+
+
+def loading_during_merge(conflicts: dict[bytes, str], had_registers: Callable[[bytes], bool]) -> list[bytes]:
+    """Return the buckets that have `conflicts=none`, now or in the backup. The empty name stands for all buckets.
+
+    They must refuse clients during a merge, because it cannot combine two values there. For example, an INCR of a key
+    that is not restored yet would replace the backup's count.
+    """
+    found = [name for name, present in conflicts.items() if present == "none" or had_registers(name)]
+    return found if len(found) <= BUCKETS_LISTED_MAX else [b""]
 
 
 class PartialTransactionChecks:
@@ -260,10 +278,7 @@ class PartialTransactionChecks:
         return bucket in self._transactional_buckets
 
     def check_result(self, displaced: int) -> None:
-        """Check after the load that no key of a transactional bucket kept another value. `displaced` counts such keys.
-
-        Clients may have written such keys despite the write hold, because a node that restarts forgets the hold.
-        """
+        """Check after a merge that no key of a transactional bucket kept another value. `displaced` counts them."""
         if displaced:
             raise CallerError(
                 f"clients wrote {displaced} keys before they were restored, so transactions may be half-applied in "

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 import click
 
 from quorate.base.errors import CallerError, DamagedRecord
+from quorate.base.keyspace import ALL_BUCKETS
 from quorate.cli.common.options import stack_decorators
 from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.link import Cluster
@@ -29,6 +30,7 @@ from quorate.cli.selection.key_sets import KeySet
 from quorate.cli.selection.time_window import TimeWindow, parse_second
 from quorate.interface.backups.history import Interval, utc_text
 from quorate.interface.calls.reports import ShowRing
+from quorate.metadata.restores import unfinished
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.archive import open_history
 from quorate.server.backups.history.moments import Replayed
@@ -39,8 +41,9 @@ from quorate.server.backups.selection import Selection
 
 LATEST: Final = "latest"
 
-source_options = stack_decorators(
-    click.argument("place", metavar="SRC", type=PathOrS3(exists=True, file_okay=False)),
+SOURCE_TYPE: Final = PathOrS3(exists=True, file_okay=False)
+
+state_options = stack_decorators(
     click.option("--to", metavar="TIME", help="Use the state of this second in the history, or of the `latest` one."),
     click.option("--id", "backup_id", metavar="ID", help="Use this backup, or the `latest` one, and not the history."),
     click.option(
@@ -49,6 +52,7 @@ source_options = stack_decorators(
     ),
     click.option("--incomplete", is_flag=True, help="Use what is there, even if acknowledged writes may be missing."),
 )  # fmt: skip
+source_options = stack_decorators(click.argument("place", metavar="SRC", type=SOURCE_TYPE), state_options)
 
 
 class WindowEnds(NamedTuple):
@@ -124,10 +128,21 @@ class Destination:
                     f"acknowledged writes may be missing in {uncovered} of {partitions} partitions. {remedy} what is "
                     f"there with --incomplete. {self._other_source_advice(backup)}"
                 )
+            if self._is_from_unfinished_restore(backup) and not self.accepts_incomplete:
+                raise CallerError(
+                    f"{backup.title} lacks keys, because a restore was unfinished then. Use what is there with "
+                    f"--incomplete. {self._other_source_advice(backup)}"
+                )
+
+    def _is_from_unfinished_restore(self, backup: Backup) -> bool:
+        restores = unfinished(backup.newest.cluster().bucket_epochs).values()
+        names = {name for restore in restores for name in restore.buckets}
+        is_any_selected = ALL_BUCKETS in names or not self._selection.patterns
+        return bool(names if is_any_selected else self._selection.among(names))
 
     def report_missing_writes(self, states: States) -> bool:
         """Warn, and return True, if the states may lack acknowledged writes."""
-        lacking = [one for one in states.all if one.uncovered()[0]]
+        lacking = [one for one in states.all if one.uncovered()[0] or self._is_from_unfinished_restore(one)]
         for backup in lacking:
             show_message(f"warning: {backup.title} may lack acknowledged writes", err=True)
         return bool(lacking) or any(one.caveats for one in states.all)

@@ -324,6 +324,7 @@ _FAILURE_KINDS_BY_PREFIX: Final = {
     "WRONGTYPE": FailureKind.WRONG_TYPE,
     "OOM": FailureKind.BUCKET_FULL,
     "UNAVAILABLE": FailureKind.UNAVAILABLE,
+    "LOADING": FailureKind.UNAVAILABLE,
     "OVERLOADED": FailureKind.OVERLOADED,
     "LATE": FailureKind.UNAVAILABLE,
     "UNKNOWN": FailureKind.UNKNOWN,

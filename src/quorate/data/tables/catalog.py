@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
-from quorate.base.keyspace import TOKEN_BUCKET
+from quorate.base.keyspace import ALL_BUCKETS, TOKEN_BUCKET
 from quorate.base.ranges import COUNT_MAX
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
@@ -135,6 +135,7 @@ class Catalog:
             raise Failed(NOT_SERVING)
         if not self._may_hold_table(bucket) and session.workspace is None:
             await self._confirm_ring()
+        raise_if_failure(self.node.gate.read_refusal(bucket))  # A restore may not have set the properties yet.
         if not self._may_hold_table(bucket):
             return None
         table = await load(session, (bucket, DESCRIPTION_KEY), TABLE_DECODER)
@@ -212,6 +213,7 @@ class Catalog:
     async def all(self, session: Session, after: str = "", count: int = COUNT_MAX) -> list[Table]:
         """List the first `count` tables after the name `after` that the user may read, sorted by name."""
         await self._confirm_ring()
+        raise_if_failure(self.node.gate.read_refusal(ALL_BUCKETS))
         buckets = [one for one in self.buckets() if session.account.reads(one) and self._may_hold_table(one)]
         # Bucket names sort in the same order as table names, except for truncated ones, which contain `~`.
         ordered = [one for one in buckets if b"~" not in one and one > BUCKET_PREFIX + after.encode()]
@@ -225,6 +227,7 @@ class Catalog:
     async def create(self, session: Session, table: Table, is_retry: bool = False) -> Table:
         """Create `table`. A retry returns the table that an earlier attempt of its request has created."""
         require(session.account, Need.WRITE, table.bucket)
+        raise_if_failure(self.node.gate.read_refusal(table.bucket))
         await self.prepare_tokens(session)
 
         async def body(inside: Session) -> Table:

@@ -1,4 +1,5 @@
-"""The calls with which `quorate restore` and `quorate bucket load` send data. `id` is that of a staged epoch.
+"""The calls with which `quorate restore` and `quorate bucket load` send data. `id` is that of a staged epoch,
+or in START to ABORT that of a restore (`metadata.restores`).
 
 A *time* is the HLC time of a key's last write. COPY and DELETE skip a key that has another one, unless it is `ANY`.
 """
@@ -8,16 +9,18 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from quorate.base.errors import CallerError
-from quorate.base.keyspace import check_key
-from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
+from quorate.base.keyspace import check_bucket_name, check_key
+from quorate.base.limits import MIB, RESTORE_BATCH_RECORDS_MAX
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.interface.backups.loaded_rows import LOAD_REQUESTS_MAX
-from quorate.interface.calls.arguments import Argument, BucketName, Bytes, Id, integer, to_word
+from quorate.interface.calls.arguments import Argument, BucketName, Bytes, Id, integer, json_of, to_word
 from quorate.interface.calls.backups import BackupId
 from quorate.interface.calls.call import AdminCall
 from quorate.interface.calls.need import Need
 from quorate.interface.merged_backups import Source
+from quorate.interface.reports.buckets import EpochIds
 from quorate.interface.reports.reply import Admin
+from quorate.metadata.bucket_epochs import Restore
 
 WRITE_HOLD_MAX_MS: Final = 60_000
 _WORDS_MAX: Final = 2 * RESTORE_BATCH_RECORDS_MAX
@@ -51,6 +54,11 @@ def _parse_source(word: bytes) -> Source:
         return Source(word.upper())
     except ValueError:
         raise CallerError("KV.RESTORE MERGE takes WRITABLE, REGISTERS or OWN-REGISTERS, and then records") from None
+
+
+def _check_restore(restore: Restore) -> None:
+    for name in filter(None, (*restore.buckets, *restore.loading)):
+        check_bucket_name(name)
 
 
 Records = Annotated[
@@ -91,17 +99,50 @@ class BeginRestore(AdminCall[RestoreTarget]):
     bucket: BucketName = b""
 
 
+class StartedRestore(Admin, frozen=True):
+    id: int
+
+
+class StartRestore(AdminCall[StartedRestore]):
+    """List a restore in the ring, and have its loading buckets refuse clients."""
+
+    syntax = "KV.RESTORE START restore"
+    restore: Annotated[Restore, json_of(Restore, "the restore", MIB, _check_restore)]
+
+
+class StageRestore(AdminCall[EpochIds]):
+    """Create an empty, staged epoch of each of a restore's buckets."""
+
+    syntax = "KV.RESTORE STAGE id"
+    is_repeatable = True
+    id: Id
+
+
+class FinishRestore(AdminCall[EpochIds]):
+    """End a restore, and serve its keys."""
+
+    syntax = "KV.RESTORE FINISH id"
+    id: Id
+
+
+class AbortRestore(AdminCall[EpochIds]):
+    """End a restore, and drop the keys that it has staged."""
+
+    syntax = "KV.RESTORE ABORT id"
+    id: Id
+
+
 class HeldWrites(Admin, frozen=True):
     held_ms: int
 
 
 class HoldWrites(AdminCall[HeldWrites]):
-    """Refuse clients' writes on this node for a time, or allow them again with 0."""
+    """Refuse clients' writes to a bucket on this node for a time, or allow them again with 0."""
 
-    syntax = "KV.RESTORE HOLD milliseconds [bucket]"
+    syntax = "KV.RESTORE HOLD milliseconds bucket"
     is_repeatable = True
     milliseconds: Annotated[int, integer("the duration", 0, WRITE_HOLD_MAX_MS)]
-    bucket: BucketName = b""
+    bucket: BucketName
 
 
 class NoteRestoreProgress(AdminCall[Admin]):
@@ -125,16 +166,8 @@ class RestoredKeys(Admin, frozen=True, omit_defaults=True):
     """The staged records that have not reached every replica."""
 
 
-class RestoreRecords(AdminCall[RestoredKeys]):
-    """Store a backup's records on W replicas."""
-
-    syntax = "KV.RESTORE RECORDS records..."
-    need = Need.ADMIN
-    records: Records
-
-
 class MergeRecords(AdminCall[RestoredKeys]):
-    """Store them in buckets that may already hold keys."""
+    """Store a backup's records in buckets that may already hold keys."""
 
     syntax = "KV.RESTORE MERGE source records..."
     source: Annotated[Source, Argument(_parse_source, lambda source: source.value)]

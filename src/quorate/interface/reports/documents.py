@@ -141,6 +141,19 @@ class RegionStatus(msgspec.Struct, frozen=True):
     """Present if the region is too small to store the buckets with the defaults."""
 
 
+class RestoreStatus(msgspec.Struct, frozen=True):
+    """A restore that is running, or was interrupted. In its lists of buckets, null stands for all."""
+
+    id: int
+    mode: Literal["load", "merge", "replace"]
+    buckets: list[str | None]
+    loading: list[str | None]
+    """The buckets that refuse clients."""
+    text: str
+    finish_command: str
+    abort_command: str
+
+
 class ClusterDocument(Admin, frozen=True):
     """The cluster as one node sees it, with the report of every node that answers."""
 
@@ -167,6 +180,8 @@ class ClusterDocument(Admin, frozen=True):
     """The time by the answering node's clock. A node of 0.16 does not report it."""
     quorums_overlap: bool = False
     """True if r + w > n in buckets with the defaults. A node of 0.16 does not report it."""
+    restores: list[RestoreStatus] = []
+    """The restores that are neither finished nor aborted."""
 
     @cached_property
     def document(self) -> dict[str, Any]:

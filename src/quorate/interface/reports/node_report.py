@@ -294,6 +294,7 @@ class NodeReport(Admin, frozen=True, kw_only=True):
     lost_connections: dict[str, int] | UnsetType = UNSET
     """How often the connection to each member has ended in the last five minutes."""
     last_backup_s: int | UnsetType = UNSET
+    unfinished_restores: int | UnsetType = UNSET
     history: HistoryReport | UnsetType = UNSET
     led_buckets: list[str | None] | UnsetType = UNSET
     """The buckets with `placement=together` that this node leads. Null stands for those with the defaults."""

@@ -12,12 +12,22 @@ from quorate.base.steps import run
 from quorate.interface.calls import access, maintenance, members, reports
 from quorate.interface.calls.buckets import CancelEpoch, PruneEpoch, StageEpoch, SwapEpochs
 from quorate.interface.calls.call import AdminCall, Handler
-from quorate.interface.calls.restores import BeginRestore, HoldWrites, NoteRestoreProgress, RestoredKeys
+from quorate.interface.calls.restores import (
+    AbortRestore,
+    BeginRestore,
+    FinishRestore,
+    HoldWrites,
+    NoteRestoreProgress,
+    RestoredKeys,
+    StageRestore,
+    StartRestore,
+)
 from quorate.interface.merged_backups import Source
 from quorate.interface.reports.bucket_sizes import EVERY_BUCKET, ClusterSizes, SizesPage, SizesRequest
 from quorate.interface.reports.buckets import EpochIds, ShownProperties
 from quorate.interface.store import RestoredRecord
 from quorate.metadata.bucket_epochs import Author
+from quorate.node.admin.buckets.restore_changes import RestoreChanges
 from quorate.node.admin.history.service import History
 from quorate.node.admin.probes import Probes
 from quorate.node.admin.replacement.service import AutoReplacement
@@ -70,6 +80,7 @@ class AdminCommands:
         )
         self.undo = ring_service.undo
         self.epochs = ring_service.bucket_epochs
+        self.restore_changes = RestoreChanges(node, self.epochs)
         self.plans = ring_service.reconfiguration
         self.progress = ring_service.progress
         self.levels = ring_service.levels
@@ -123,6 +134,10 @@ class AdminCommands:
             PruneEpoch.handled_by(lambda call, reply: epochs.take(call.bucket, "prune", 0, reply)),
             SwapEpochs.handled_by(lambda call, reply: epochs.swap(call.buckets_and_ids, reply, call.force)),
             BeginRestore.handled_by(lambda call, reply: restores.begin(call.bucket, call.epoch, reply)),
+            StartRestore.handled_by(lambda call, reply: self.restore_changes.start(call.restore, reply)),
+            StageRestore.handled_by(lambda call, reply: self.restore_changes.stage(call.id, reply)),
+            FinishRestore.handled_by(lambda call, reply: self.restore_changes.finish(call.id, reply)),
+            AbortRestore.handled_by(lambda call, reply: self.restore_changes.abort(call.id, reply)),
             HoldWrites.handled_by(lambda call, reply: restores.hold(call.bucket, call.milliseconds, reply)),
             NoteRestoreProgress.handled_by(
                 lambda call, reply: reply(restores.note_progress(call.backup_id, call.done, call.total or None))
@@ -167,7 +182,7 @@ class AdminCommands:
         by: Author | None = None,
         is_partial: bool = False,
     ) -> None:
-        self.epochs.flush(self._node.write_holds, buckets, reply, spared, by, is_partial)
+        self.epochs.flush(buckets, reply, spared, by, is_partial)
 
     def default_grace_ms(self) -> int:
         return self._node.grace.kept_ms(self._node.view.bucket(b""))

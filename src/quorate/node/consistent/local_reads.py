@@ -61,7 +61,7 @@ class LocalReads:
 
     def get(self, request: GetRequest, reply: GetReply) -> None:
         node = self._node
-        if not node.local_copies.covers(request.bucket):
+        if not node.local_copies.covers(request.bucket) or node.view.is_loading(request.bucket):
             node.get(request, reply)
         elif not (node.storage.cold_reads.is_on and self._waits_for_disk(request, reply, self.get)):
             traffic = node.load.traffic

@@ -6,10 +6,10 @@ import json
 
 import pytest
 
+from quorate.base.keyspace import stored_bucket
 from quorate.base.limits import RESTORE_BATCH_RECORDS_MAX
 from quorate.interface.calls.backups import PruneBackups, ShowBackup, StartBackup
 from quorate.interface.calls.restores import BeginRestore
-from quorate.interface.merged_backups import Source
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import call
 from tests.support.protocols.resp_session import Session
@@ -32,13 +32,12 @@ def test_each_backup_command_reaches_the_store() -> None:
     session.store.requests.clear()
     session.call("KV.RESTORE", "BEGIN", "17", "carts")
     session.call("KV.RESTORE", "BEGIN", "18")
-    session.call("KV.RESTORE", "RECORDS", "carts:a:b", "body", "default:a:b", "", ":1:x", "")
-    session.call("KV.RESTORE", "MERGE", "own-registers", "carts:a", "body")
+    session.call("KV.RESTORE", "STAGED", "7", "carts:a:b", "body", "default:a:b", "", ":1:x", "")
+    carts, default = stored_bucket(b"carts", 7), stored_bucket(b"default", 7)
     assert session.store.requests == [
         BeginRestore(17, b"carts"),
         BeginRestore(18),
-        [(b"carts", b"a:b", b"body"), (b"default", b"a:b", b""), (b"default", b":1:x", b"")],
-        (Source.OWN_REGISTERS, [(b"carts", b"a", b"body")]),
+        [(carts, b"a:b", b"body"), (default, b"a:b", b""), (default, b":1:x", b"")],
     ]
 
 
@@ -55,9 +54,10 @@ def test_each_backup_command_reaches_the_store() -> None:
         (["KV.BACKUP", "PRUNE", "/b", "0", "20261223T161500Z"], "number of backups to keep"),
         (["KV.RESTORE", "BEGIN", "-1"], "epoch"),
         (["KV.RESTORE", "BEGIN", "1", "a:b"], "bucket"),
-        (["KV.RESTORE", "RECORDS", "a:b"], "pairs"),
+        (["KV.RESTORE", "STAGED", "7", "a:b"], "pairs"),
+        (["KV.RESTORE", "START", '{"mode":"load","buckets":[],"loading":[],"command":""}'], "JSON"),
         (["KV.RESTORE", "MERGE", "a:b", "a:b", "body"], "WRITABLE"),
-        (["KV.RESTORE", "RECORDS", *["a:b", "body"] * (RESTORE_BATCH_RECORDS_MAX + 1)], "up to"),
+        (["KV.RESTORE", "STAGED", "7", *["a:b", "body"] * (RESTORE_BATCH_RECORDS_MAX + 1)], "number of arguments"),
     ],
 )
 def test_invalid_input_is_named_in_the_error_and_not_passed_to_the_store(arguments: list[str], message: str) -> None:

@@ -181,13 +181,6 @@ def test_a_command_changes_nothing_if_one_of_its_target_buckets_is_read_only(com
     assert call_and_wait(client, "MGET", "carts:1", "stock:1", "carts:new") == [b"1", b"1", None]
 
 
-def test_a_flush_is_refused_while_a_restore_holds_writes() -> None:
-    clients = Clients(1)
-    client = client_with_large_buckets(clients)
-    call_and_wait(client, "KV.RESTORE", "HOLD", "30000")
-    assert call_and_wait(client, "FLUSHALL") != b"OK" and call_and_wait(client, "DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
-
-
 def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3, ALWAYS_WRITABLE, undo=False)
     client, node = clients.client(), clients.cluster.nodes[1]

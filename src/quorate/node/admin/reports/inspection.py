@@ -43,8 +43,10 @@ from quorate.interface.reports.node_report import (
     TreesReport,
 )
 from quorate.interface.reports.reply import read_reply
+from quorate.interface.reports.restores import restore_status
 from quorate.metadata.placement.regions import owners_by_region, tokens_by_member
 from quorate.metadata.plans.risks import Risk, find_risks
+from quorate.metadata.restores import unfinished
 from quorate.net.waits import run
 from quorate.node.admin.probes import Probes
 from quorate.node.admin.reports.links import combine_links, link_reports, unstable_pairs
@@ -193,6 +195,7 @@ class Inspection(Component):
             links=link_reports(self._node) or UNSET,
             lost_connections=self._node.cross_region.links.lost_connections() or UNSET,
             last_backup_s=self.last_backup_s or UNSET,
+            unfinished_restores=len(unfinished(self._view.bucket_epochs)) or UNSET,
             history=self._history_report() or UNSET,
             led_buckets=self._led_buckets(groups) or UNSET,
             writable_bytes=self._writable_bytes(),
@@ -288,6 +291,7 @@ class Inspection(Component):
             is_local=self.is_local,
             unix_ms=self._ports.clock.wall_ms(),
             quorums_overlap=defaults.r + defaults.w > defaults.properties.n,
+            restores=[restore_status(*one) for one in unfinished(self._view.bucket_epochs).items()],
         )
         return replace(
             status, warnings=self._warnings(status), network=describe_network(status, self._bucket_quorums())

@@ -9,6 +9,8 @@
 | several keys, without a transaction | `data.keys` | fails before the first put |
 
 Replication, hints and repair do not pass the gate: they copy writes that it has accepted.
+
+A bucket that is being restored refuses reads too. Code outside `node/` asks the gate about that.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.ring.view import BucketView
-from quorate.interface.store import ExpiryRequest
+from quorate.interface.store import ExpiryRequest, KeysRequest
+from quorate.metadata.restores import RESTORING, restores_into
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.quotas import Quotas
 from quorate.node.common.parts.write_holds import WriteHolds
@@ -27,7 +30,7 @@ from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest, may_grow
-from quorate.values.step_types import Commit, CommitAll, CommitLarge, Prepare, RunBatch
+from quorate.values.step_types import Commit, CommitAll, CommitLarge, Guard, Prepare, Reserve, RunBatch
 from quorate.values.transactions.protocol import NO_VERSION, is_ordinary
 
 WRITING_STEPS: Final = (Prepare, Commit, CommitAll, CommitLarge, RunBatch)
@@ -47,6 +50,8 @@ class WriteGate:
         Quotas apply only once: at the client's node, and to a transaction as a whole (`data.transactions.quotas`).
         Later checks pass `checks_quota=False`. A bulk load fills an epoch that is not live, so only holds apply to it.
         """
+        if self._view.loading is not None and self._view.is_loading(stored) and _begins_a_write_or_read(request):
+            return RESTORING
         if self._holds.until_ms and (held := self._holds.refusal(stored)) is not None:
             return held
         failure = None
@@ -55,6 +60,17 @@ class WriteGate:
         elif bucket.is_limited and checks_quota and self._quotas.full and may_grow(request):
             failure = self._quotas.refusal(stored, request.key)
         return failure if failure is not None and self._view.bucket_epochs.is_live(stored) else None
+
+    def read_refusal(self, bucket: bytes) -> Failure | None:
+        return RESTORING if self._view.is_loading(bucket) else None
+
+    def listing_refusal(self, request: KeysRequest) -> Failure | None:
+        loading = self._view.loading
+        is_refused = loading is not None and loading.refuses_listing(request.bucket, request.among, request.hidden)
+        return RESTORING if is_refused else None
+
+    def export_refusal(self, bucket: bytes) -> Failure | None:
+        return RESTORING if restores_into(self._view.bucket_epochs, [bucket]) else None
 
     def table_buckets(self) -> dict[bytes, None]:
         return self._view.table_buckets
@@ -70,6 +86,10 @@ class WriteGate:
         if view.has_bucket_epochs and stored == bucket_name(stored):
             stored = view.bucket_epochs.live(stored)
         return self.refusal(view.bucket(stored), stored, request, checks_quota)
+
+
+def _begins_a_write_or_read(put: PutRequest) -> bool:
+    return _begins_a_write(put) or type(put.step) in (Guard, Reserve)
 
 
 def _begins_a_write(put: PutRequest) -> bool:

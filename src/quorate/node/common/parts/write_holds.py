@@ -1,7 +1,7 @@
-"""Refuses clients' writes during a restore, and delays them while the disk is behind. Either state is a *hold*.
+"""Refuses a bucket's writes for a short time, and delays all writes while the disk is behind. Either is a *hold*.
 
-During a restore, a write to a key that is not restored yet would build on a missing value. That hold is a lease which
-`quorate restore` renews on every member, so it ends if the command dies.
+While `--written-between` changes keys in one region, the others refuse the bucket's writes
+(`cli.recovery.other_regions`). That hold is a lease: if the command dies, every key is valid, and writes should resume.
 
 While the disk is behind (`server.runtime.compactor`), writes without a deadline of their own are delayed, not refused.
 A delay only slows a fast client down, whereas most clients would not retry a refused write.
@@ -10,7 +10,7 @@ A delay only slows a fast client down, whereas most clients would not retry a re
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.base.failure import Failure
@@ -24,8 +24,11 @@ WAITING_MAX: Final = 1_024
 """The most writes that may wait for a slow disk."""
 WAITING_BYTES_MAX: Final = 64 * MIB
 WAIT_MS_MAX: Final = 20_000
-_RESTORE_RUNNING: Final = Failure(
-    "unavailable", "a backup is being restored; try again when the restore has finished", [], 1_000
+_BUCKET_HELD: Final = Failure(
+    "unavailable",
+    "an operator is changing this bucket's keys in another region; try again later",
+    [],
+    1_000,
 )
 _DISK_BEHIND_FAILURE: Final = Failure(
     "overloaded", "this node's disk cannot keep up with the writes; try again later", [], 100
@@ -43,9 +46,7 @@ class WriteHolds:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.until_ms: dict[bytes, float] = {}
-        """Maps a bucket to the monotonic time at which its hold ends. The empty name stands for all buckets. The dict
-        is usually empty, which makes the check cheap for most writes.
-        """
+        """Maps a bucket to the monotonic time at which its hold ends. It is usually empty."""
         self._waiting_writes: deque[tuple[float, Put, PutRequest, Reply]] = deque()
         self._waiting_bytes = 0
 
@@ -89,17 +90,11 @@ class WriteHolds:
         return True
 
     def refusal(self, bucket: bytes) -> Failure | None:
-        """Return a failure if a restore or a slow disk blocks writes to `bucket`."""
+        """Return a failure if a lease or a slow disk blocks writes to `bucket`."""
         self._drop_expired_holds()
-        if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
-            return _RESTORE_RUNNING
+        if bucket_name(bucket) in self.until_ms:
+            return _BUCKET_HELD
         return _DISK_BEHIND_FAILURE if _DISK_HOLD_KEY in self.until_ms else None
-
-    def holds_any(self, buckets: Sequence[bytes]) -> bool:
-        """True if a restore is blocking writes to any of `buckets`. The empty name stands for all buckets."""
-        self._drop_expired_holds()
-        held = self.until_ms.keys() - {_DISK_HOLD_KEY}
-        return any(name in held or b"" in held or (held and not name) for name in buckets)
 
     def _drop_expired_holds(self) -> None:
         now_ms = self._clock.monotonic_ms()

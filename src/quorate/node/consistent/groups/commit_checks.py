@@ -28,7 +28,7 @@ def log_position_hash(tail: Tail) -> int:
 def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes) -> bool:
     """False if a leader cannot use `key` with other keys now, for example during a conversion or on a full disk."""
     bucket = node.view.bucket_of(key)
-    if not bucket.uses_consensus or bucket.converting:
+    if not bucket.uses_consensus or bucket.converting or node.view.is_loading(bucket_of_storage_key(key)):
         return False
     has_ended = node.view.has_bucket_epochs and live_buckets.has_ended(bucket_of_storage_key(key))
     return not (has_ended or node.read_only_mode.no_growth_reason)

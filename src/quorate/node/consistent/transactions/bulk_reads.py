@@ -78,6 +78,7 @@ class BulkReads:
         members += [one for one in others if peers.usable(one) and one not in peers.detector.silent]
         needed = len(placement.read_replicas) // 2 + 1
         is_possible = bucket.uses_consensus and not (bucket.converting or placement.sides) and len(members) >= needed
+        is_possible = is_possible and not node.view.is_loading(stored)
         return storage_key(partition, stored, name[1]), members[:needed] if is_possible else []
 
     async def _ask(self, member: int, keys: dict[bytes, bool]) -> dict[bytes, StoredCopy]:

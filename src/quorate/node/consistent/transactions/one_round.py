@@ -86,7 +86,7 @@ class OneRoundCommits:
         node, found = self._node, set()
         for name, key in keys:
             bucket = node.view.bucket(name)
-            if not bucket.uses_consensus or bucket.converting or bucket.read_only:
+            if not bucket.uses_consensus or bucket.converting or bucket.read_only or node.view.is_loading(name):
                 return ()
             found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
         return found.pop() if len(found) == 1 else ()

@@ -62,6 +62,8 @@ class SnapshotService:
         view, clock = self._view, self._ports.clock
         if not view.serves:
             return _NO_RING
+        if refusal := self._node.gate.export_refusal(bucket):
+            return refusal
         if not view.bucket(bucket).uses_consensus:
             return 0
         began_ms = clock.monotonic_ms()

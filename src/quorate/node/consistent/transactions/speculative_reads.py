@@ -31,7 +31,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
     key = storage_key(partition, *name)
     if bucket.is_limited:
         node.key_uses.note(key)
-    if key in registers.syncing or node.abstention.covers(key):
+    if key in registers.syncing or node.abstention.covers(key) or view.is_loading(name[0]):
         return None
     if node.storage.cold_reads.is_on and node.storage.cold_reads.would_park(key, False):
         return None

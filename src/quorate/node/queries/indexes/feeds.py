@@ -23,6 +23,7 @@ from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.interface.feeds import POLL_MS, START_AGAIN_ADVICE, FeedList, FeedRequest, Position
+from quorate.metadata.restores import RESTORING
 from quorate.net.dispatch import ignoring_age
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission
@@ -60,6 +61,8 @@ class Feeds(Component):
 
     async def lists(self, request: FeedRequest) -> dict[int, FeedList] | Failure:
         """Collect each member's list of the keys that have changed since the request's cursor."""
+        if self._view.is_loading(request.bucket):
+            return RESTORING
         grace_ms = self._node.grace.trusted_ms(request.bucket)
         is_old = self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms
         answers = await Wait[Answers](lambda resume: self._ask_members(request, resume))

@@ -28,6 +28,7 @@ from quorate.interface.index_queries import (
     merge_entry_lists,
 )
 from quorate.interface.store import partitions_of_segment
+from quorate.metadata.restores import RESTORING
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
 from quorate.node.common.component import Component
@@ -64,6 +65,8 @@ class IndexLookup(Component):
         for. Further ranges need `LEVEL_0_17`, and a request for all partitions."""
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
+        if self._view.is_loading(request.bucket):
+            return RESTORING
         clock = self._ports.clock
         limit_ms = request.timeout_ms or self._ports.options.request_timeout_ms
         ends_ms, removed_ms = clock.monotonic_ms() + limit_ms, 0

@@ -38,6 +38,8 @@ def list_page(
 async def _list_live_page(
     node: NodeContext, scanner: Scanner, empty: EmptyPartitions, request: KeysRequest, restarts: int
 ) -> KeysPage | Failure:
+    if (refusal := node.gate.listing_refusal(request)) is not None:
+        return refusal
     view, clock = node.view, node.ports.clock
     table, version, tag = view.bucket_epochs, view.version, _epoch_tag(node, request.bucket)
     position, dot, number = request.cursor.partition(".")

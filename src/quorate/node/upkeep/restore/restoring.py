@@ -22,6 +22,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, canonical_name, slot_of_name, storage_key
@@ -156,7 +157,8 @@ class RestoreService(Component):
         )
 
     async def _holds_anything(self) -> bool:
-        if self._storage.hints.backlog_by_replica:
+        # While all buckets are loading, only the restore itself can have caused hints.
+        if self._storage.hints.backlog_by_replica and not self._view.is_loading(ALL_BUCKETS):
             return True
         async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_live(prefix[3:]):
@@ -381,7 +383,8 @@ class RestoreService(Component):
     def _read_back(self, write: _RestoredWrite) -> Wait[GetResult | Failure]:
         properties = write.bucket.properties
         r = write.bucket.n if self._may_miss_leader(write) else max(properties.r, properties.n - properties.w + 1)
-        return Wait(lambda resume: self._node.get(GetRequest(*write.name, r=r), resume))
+        # With a limit of its own, the get is not a client's, so a loading bucket serves it.
+        return Wait(partial(self._node.get, GetRequest(*write.name, r=r), limit=Limit(self._ports.clock)))
 
     def _may_miss_leader(self, write: _RestoredWrite) -> bool:
         """True if a restored `conflicts=none` record missed a replica, which may be its group's leader. The leader must

@@ -369,9 +369,9 @@ def test_the_write_block_of_a_restore_also_applies_to_a_bucket_that_was_deleted(
 
 
 def test_rolling_back_all_buckets_does_not_affect_a_bucket_that_was_loaded_later() -> None:
-    table = NO_BUCKET_EPOCHS.with_staged(b"early", 1).swapped_in({b"early": 1}, 2)
-    table = table.with_staged(ALL_BUCKETS, 3).swapped_in({ALL_BUCKETS: 3}, 4)
-    table = table.with_staged(b"late", 5).swapped_in({b"late": 5}, 6)
+    table = NO_BUCKET_EPOCHS.with_staged([b"early"], 1).swapped_in({b"early": 1}, 2)
+    table = table.with_staged([ALL_BUCKETS], 3).swapped_in({ALL_BUCKETS: 3}, 4)
+    table = table.with_staged([b"late"], 5).swapped_in({b"late": 5}, 6)
     for version, expected in ((7, [0, 1, 5]), (8, [3, 3, 5])):
         table = table.rolled_back(ALL_BUCKETS, version)
         assert [table.entry(name).live for name in (b"other", b"early", b"late")] == expected

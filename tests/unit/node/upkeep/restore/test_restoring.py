@@ -114,14 +114,13 @@ def test_a_restore_merges_or_reports_a_key_that_a_client_wrote_first(
     assert restore(new, records_of(old)) == RestoredKeys(0).amended(**{outcome: 1})
 
 
-@pytest.mark.parametrize("held", [b"", b"b"])
-def test_clients_cannot_write_while_a_restore_blocks_writes(held: bytes) -> None:
+def test_clients_cannot_write_to_a_held_bucket_until_the_hold_expires() -> None:
     cluster = SmallCluster()
     for node in cluster.nodes.values():
-        cluster.call(partial(node.admin.restores.hold, held, 1_000))
+        cluster.call(partial(node.admin.restores.hold, b"b", 1_000))
     for refused in (cluster.put(1, b"k", b"early"), cluster.delete(2, b"k", None)):
         assert isinstance(refused, Failure) and refused.kind == "unavailable"
-    assert isinstance(cluster.put(1, b"k", b"v", bucket=b"other"), Failure) == (not held)
+    assert isinstance(cluster.put(1, b"k", b"v", bucket=b"other"), PutResult)
     assert restore(cluster, [(b"b", b"k", RECORD)]) == RestoredKeys(1)
     cluster.world.run(1_000)
     put(cluster, b"after the hold has expired")

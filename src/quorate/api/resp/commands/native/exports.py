@@ -159,6 +159,8 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def _read_current_rows(call: Call, bucket: bytes, start: str) -> bytes:
+    if refusal := call.connection.store.gate.export_refusal(bucket):
+        raise Failed(refusal)
     page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, start, values=True))
     values = [[] if paged_reads.size_in_pages(found) else siblings_of(found) for found in page.results]
     return _encode_rows(page.cursor.encode(), list(zip(page.keys, values, strict=True)), True)

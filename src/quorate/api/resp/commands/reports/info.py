@@ -24,6 +24,7 @@ from quorate.api.resp.commands.reports.node_state import SUBSCRIPTION_GAUGES, ow
 from quorate.base import steps
 from quorate.base.databases import DATABASES
 from quorate.base.failure import Failure
+from quorate.base.keyspace import ALL_BUCKETS
 from quorate.data.failures import Failed
 from quorate.data.rights import Need
 from quorate.interface.durability import SaveStatus
@@ -102,7 +103,7 @@ async def _persistence_section(call: Call, figures: Figures) -> Fields:
     status = await steps.Wait[SaveStatus](call.server.store.durability.save_status)
     has_bad_disk = figures.gauges.get("unwritable_logs", 0) > 0
     return {
-        "loading": 0,
+        "loading": int(call.server.store.gate.read_refusal(ALL_BUCKETS) is not None),
         "async_loading": 0,
         "rdb_changes_since_last_save": status.unsynced_writes,
         "rdb_bgsave_in_progress": 0,
