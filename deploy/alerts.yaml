@@ -257,6 +257,14 @@ groups:
         annotations:
           summary: "The cluster has never had a good backup"
 
+      - alert: QuorateRestoreUnfinished
+        expr: max by (job) (quorate_unfinished_restores) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A restore is unfinished, so no backup can be written"
+
       - alert: QuorateHistoryOverdue
         expr: time() - max by (job) (quorate_history_latest_seconds) > 300
         for: 5m

@@ -259,6 +259,19 @@ tests:
           - exp_labels: {severity: warning, job: quorate}
             exp_annotations: {summary: "Spares that cannot be used: 1"}
 
+  - name: A restore is interrupted, and finished after 20 minutes.
+    interval: 1m
+    input_series:
+      - {series: 'quorate_unfinished_restores{job="quorate", instance="a"}', values: 1x20 0x10}
+    alert_rule_test:
+      - {alertname: QuorateRestoreUnfinished, eval_time: 10m}
+      - alertname: QuorateRestoreUnfinished
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations: {summary: "A restore is unfinished, so no backup can be written"}
+      - {alertname: QuorateRestoreUnfinished, eval_time: 25m}
+
   - name: The history stops advancing after ten minutes, although one node still reports an older second.
     interval: 1m
     input_series:
