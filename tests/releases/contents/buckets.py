@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from quorate.base.feature_level import LEVEL_0_17
 from tests.releases.contents.subject import StoredFeature
 from tests.releases.installed import CURRENT, PREVIOUS
 from tests.support.processes.settled import eventually
@@ -21,7 +22,7 @@ class ChangedBuckets(StoredFeature):
             db.set("dropped:key", "gone")
             db.set("converted:key", "kept")
         nodes.run(release, "bucket", "delete", "dropped", "--yes")
-        drop = ["--drop-siblings"] if release == CURRENT else []  # It is needed until the level is raised.
+        drop = ["--drop-siblings"] if release == PREVIOUS and nodes.level() < LEVEL_0_17 else []
         nodes.run(release, "bucket", "set", "converted", "conflicts=none", *yes, *drop)
 
     def check(self, nodes, node):

@@ -58,7 +58,11 @@ class RetriedIncrement(StoredFeature):
     @staticmethod
     def _increment(nodes, node, operation):
         login = b64encode(f"default:{nodes.password}".encode()).decode()
-        headers = {"Authorization": f"Basic {login}", "Quorate-Operation": operation}
+        headers = {
+            "Authorization": f"Basic {login}",
+            "Content-Type": "application/json",
+            "Quorate-Operation": operation,
+        }
         with closing(HTTPConnection("127.0.0.1", nodes.port + 100 + node, timeout=60)) as http:
-            http.request("POST", "/v1/buckets/types/keys/retried", headers=headers)
-            return json.load(http.getresponse())["value"]
+            http.request("POST", "/v1/buckets/types/keys/retried", b"1", headers)
+            return json.load(http.getresponse())
