@@ -148,7 +148,7 @@ def test_expired_keys_are_counted_and_can_get_a_new_ttl(operator):
 
 
 @pytest.mark.extended
-def test_a_selection_finds_items_by_partition_key_and_erases_their_stored_replies(operator):
+def test_a_selection_finds_items_by_partition_key_and_no_listing_has_their_stored_replies(operator):
     table = create_orders(operator)
     for customer in ("c7", "d1"):
         table.update_item(
@@ -162,7 +162,7 @@ def test_a_selection_finds_items_by_partition_key_and_erases_their_stored_replie
     assert len(lines_of(operator, *listing, "--prefix", "c7")) == 2
     keys = [key for page, _ in operator.link.pages(["KV.KEYS", b"dynamodb.orders"], None) for key in page]
     stored = repr([operator.link.command("KV.GET", b"dynamodb.orders:" + key) for key in keys])
-    assert (stored.count("home of c7"), stored.count("home of d1")) == (0, 2)
+    assert (stored.count("home of c7"), stored.count("home of d1")) == (0, 1)
 
 
 @pytest.mark.extended

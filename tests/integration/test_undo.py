@@ -47,13 +47,15 @@ def test_mistakes_are_announced_listed_and_undone(make_cluster: MakeCluster) -> 
     assert cluster.cli("bucket", "rollback", "carts").returncode != 0
 
 
-def test_http_writes_cannot_change_a_table(shared_cluster) -> None:
+def test_http_can_neither_change_a_table_nor_read_its_stored_replies(shared_cluster) -> None:
     shared_cluster.output("bucket", "set", "dynamodb.guarded", "conflicts=none")
     for method, path, body in [
         ("PUT", "keys/table", "v"),
         ("DELETE", "keys/table", None),
         ("POST", "keys/table", "1"),
         ("POST", "transaction", '{"writes": [{"key": "table", "value": "v"}]}'),
+        ("GET", "keys/r0000%7B0000%7D", None),
+        ("GET", "entry?key=r0000%7B0000%7D", None),
     ]:
         with closing(HTTPConnection(shared_cluster.members[0].http_address, timeout=30)) as connection:
             connection.request(

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from quorate.base.databases import FUNCTIONS_BUCKET
+from quorate.base.errors import CallerError
 from quorate.base.keyspace import TOKEN_BUCKET, bucket_name
 from quorate.dynamo.ring.buckets import BucketTable
 
@@ -29,6 +30,12 @@ def is_completion_key(bucket: bytes, key: bytes) -> bool:
     if bucket.startswith(BUCKET_PREFIX):
         return _ITEM_COMPLETIONS_PATTERN.match(key) is not None
     return bucket_name(bucket) == TOKEN_BUCKET and _HTTP_COMPLETION_PATTERN.match(key) is not None
+
+
+def refuse_completion_key(bucket: bytes, key: bytes) -> None:
+    """Raise `CallerError` if a client has named a key that it may not read."""
+    if is_completion_key(bucket, key):
+        raise CallerError("this key is reserved for the replies to retries of DynamoDB's and HTTP requests")
 
 
 def is_table_bookkeeping(bucket: bytes, key: bytes) -> bool:

@@ -22,6 +22,7 @@ from quorate.base import steps
 from quorate.base.admission.fair_queue import weight_of
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
+from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.run_command import outcome_of
@@ -29,6 +30,7 @@ from quorate.data.session import Operation, Session
 from quorate.data.session_settings import DEFAULTS, Options
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.interface.store import Store
+from quorate.metadata.table_names import refuse_completion_key
 from quorate.metadata.users import Account
 
 Arguments = TypeVarTuple("Arguments")
@@ -116,6 +118,12 @@ class Call:
             action = action or f"{self.request.method} {self.request.raw_path.partition('?')[0]}"
             self.server.logins.audit.denied(self.account.name, self.connection.address, action)
             raise Problem("forbidden", str(error)) from None
+
+    def check_named_key(self) -> None:
+        """Raise `CallerError` if the key in the path or query holds stored replies."""
+        bucket: bytes = self.path.get("bucket", b"")
+        if bucket.startswith(TOKEN_BUCKET):
+            refuse_completion_key(bucket, self.path.get("key") or self.options.get("key", b""))
 
     def check_written_key(self, key: Key | None = None) -> None:
         """Raise `CallerError` if the request writes an internal key. By default, that is the key in its path."""

@@ -173,6 +173,7 @@ class Dispatcher:
             refuse_ignored_fields(call)
             if connection.presence.gave_up():
                 raise problem_of_failure(ABANDONED)
+        call.check_named_key()
         call.check_written_key()
         return call
 

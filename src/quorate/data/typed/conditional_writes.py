@@ -19,6 +19,7 @@ from quorate.data.typed.typed_values import as_typed_put, is_typed
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from quorate.metadata.table_names import refuse_completion_key
 from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.values.requests import PutRequest
 
@@ -39,6 +40,8 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
             f"a transaction can use at most {ISOLATED_KEYS_MAX} keys, but this one has {len(keys)}; split it"
         )
     require_no_conflicts(session.store, keys, "transactions need")
+    for key in keys:
+        refuse_completion_key(*key)
     for write in writes:
         session.database.check_value(write.value)
     puts = [
