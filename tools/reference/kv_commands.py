@@ -12,14 +12,16 @@ SYNTAX: Final = {
     "KV.GET": ("key [R n] [TIMEOUT ms] [LIFETIMES] [LOCAL] [STAGED id]",
                "Returns `[context, siblings]`. Each sibling is `[value, content type, written, expires]`, with times "
                "in Unix milliseconds and 0 for no expiry. A missing key has no siblings."),
-    "KV.PUT": ("key value [CTX context] [TYPE content-type] [TTL seconds] [PXAT unix-ms] [W n] [STRICT] [OP id] "
-               "[TIMEOUT ms] [IF condition] [STAGED id] [IMPORT]",
-               "Stores a value, and returns the new context. A value with a JSON content type must be valid JSON."),
+    "KV.PUT": ("key value [CTX context] [TYPE content-type] [IMPLIED] [TTL seconds] [PXAT unix-ms] [W n] [STRICT] "
+               "[OP id] [TIMEOUT ms] [IF condition] [STAGED id] [IMPORT]",
+               "Stores a value, and returns the new context. With a context, the key keeps its TTL unless you give "
+               "one. A value with a JSON content type must be valid JSON."),
     "KV.DEL": ("key [CTX context] [W n] [STRICT] [OP id] [TIMEOUT ms] [IF condition] [IMPORT]",
                "Deletes a key, and returns the new context."),
-    "KV.TRANSACT": ("[IF key context] [PUT key value content-type ttl|@unix-ms] [DEL key] …",
+    "KV.TRANSACT": ("[IF key context] [PUT|IMPLIED key value content-type ttl|@unix-ms] [DEL key] …",
                     "Runs a transaction, and returns `OK`. If a key has changed, writes nothing, and returns a "
-                    "`KV.GET` reply for each `IF`. A `ttl` of -1 means the bucket's."),
+                    "`KV.GET` reply for each `IF`. With a `ttl` of -1, a key with an `IF` keeps its TTL, and any other "
+                    "gets the bucket's."),
     "KV.KEYS": ("bucket [PREFIX text] [LIMIT n] [CURSOR cursor] [LOCAL] [TIMEOUT ms]",
                 "Returns `[cursor, keys]`. The last page has an empty cursor."),
     "KV.RANGE": ("prefix [FROM text] [TO text] [REV] [VALUES] [LIMIT n] [CURSOR cursor] [LOCAL] [TIMEOUT ms]",
@@ -67,8 +69,10 @@ elements to replies, so ignore those that you do not know.
 """
 _OPTIONS: Final = """
 - `R` and `W` override the bucket's quorums. `STRICT` excludes fallbacks.
-- `IF` takes `ABSENT`, `PRESENT` or a context, and needs a `conflicts=none` bucket. If it fails, the reply is that
-  of `KV.GET`.
+- `IF` takes `ABSENT`, `PRESENT` or a context, and needs a `conflicts=none` bucket. An empty context means `ABSENT`.
+  If the condition fails, the reply is that of `KV.GET`.
+- `IMPLIED` marks a content type that a library has derived from the value. With such a type, or none, a JSON object or
+  array does not replace a collection, and gets `WRONGTYPE`.
 - `IMPORT` lets `quorate import` delete an item of a DynamoDB table, without a record in its stream, or
   store an exported value that is not valid JSON.
 - `LOCAL` asks for a [local read](../operate/regions.md#local-reads).

@@ -13,7 +13,11 @@ if TYPE_CHECKING:
 
 DIGITS_MAX: Final = 18
 """Any number with at most this many digits fits into a 64-bit integer."""
+_INDENT_MAX: Final = 64
+_ASCII_SPACE: Final = 0x20
 _ASCII_ZERO: Final = 0x30
+_ASCII_BRACKET: Final = 0x5B
+_ASCII_BRACE: Final = 0x7B
 
 
 def index_of(text: bytes, byte: i64, limit: i64) -> int:
@@ -25,6 +29,18 @@ def index_of(text: bytes, byte: i64, limit: i64) -> int:
             return at
         at += 1
     return -1
+
+
+def is_object_or_array(value: bytes) -> bool:
+    """True if `value` begins like a JSON object or array."""
+    end: i64 = len(value)
+    at: i64 = 0
+    while at < end and at < _INDENT_MAX:
+        byte: i64 = value[at]
+        if byte > _ASCII_SPACE:
+            return byte in (_ASCII_BRACE, _ASCII_BRACKET)
+        at += 1
+    return False
 
 
 def decimal_in(text: bytes, begin: i64, end: i64) -> int:

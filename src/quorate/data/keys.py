@@ -12,7 +12,7 @@ from quorate.data.failures import BECOMING_CONFLICTS_NONE, NOT_SERVING, Failed
 from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.dynamo.versions.record import Context
 from quorate.interface.store import KeyStore
-from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED
+from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_UNCHANGED
 from quorate.values.requests import PutRequest
 
 Key = tuple[bytes, bytes]
@@ -72,8 +72,14 @@ def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None
     """
     if context is None or not store.bucket_properties(bucket).uses_consensus:
         return ALWAYS
-    names_a_state = context.clock or (context.key_hash and not context.time)  # Otherwise the context is empty.
-    return IF_UNCHANGED if names_a_state else ALWAYS
+    return condition_for(context)
+
+
+def condition_for(context: Context) -> int:
+    """Return the condition that the key is as its writer has seen it. With an empty context, the writer has seen no
+    value, so the key must be absent."""
+    names_a_state = context.clock or (context.key_hash and not context.time)
+    return IF_UNCHANGED if names_a_state else IF_ABSENT
 
 
 def refuse_during_conversion(store: KeyStore, keys: Iterable[Key]) -> None:

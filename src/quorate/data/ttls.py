@@ -40,6 +40,21 @@ def expiring_at(request: PutRequest, expiry_ms: int, now_ms: int) -> PutRequest:
     return replace(request, ttl_ms=ttl_until(expiry_ms, now_ms), expiry_ms=min(expiry_ms, now_ms + TTL_MS_MAX))
 
 
+def with_expiry(request: PutRequest, expiry_ms: int, now_ms: int) -> PutRequest:
+    """Return `request`, which names no TTL, with this expiry."""
+    if expiry_ms == BUCKET:
+        return request
+    return replace(request, ttl_ms=NEVER) if expiry_ms == NEVER else expiring_at(request, expiry_ms, now_ms)
+
+
+def with_inherited_ttl(request: PutRequest, now_ms: int) -> PutRequest:
+    """Let a client's put with a context keep the TTL of the values that it replaces, unless it names a TTL."""
+    seen = request.context
+    if seen is None or not seen.clock or request.delete or request.ttl_ms != BUCKET:
+        return request
+    return with_expiry(replace(request, inherits_expiry=True), seen.own_expiry_ms, now_ms)
+
+
 def string_put(
     key: Key, value: bytes, content_type: str, expiry_ms: int, now_ms: int, seen: Context | None = None
 ) -> PutRequest:

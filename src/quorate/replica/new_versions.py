@@ -46,7 +46,7 @@ from quorate.values.crdt.sums import (
 )
 from quorate.values.elements.elements import has_data_elements
 from quorate.values.elements.merge import clock_excluding, unseen_elements
-from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_to_keep
+from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_of_replaced, may_have_own_ttl
 from quorate.values.plain.drafts import draft_of_value, keep_unseen, prepare
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, is_only_sibling, sibling_of_earlier_attempt
 from quorate.values.plain.unread import context_after_put, limit_unread_to_fit
@@ -66,6 +66,7 @@ from quorate.values.versions.contexts import (
     join_contexts,
     operations_of,
     time_of,
+    with_expiry_of,
     without_unseen_rounds,
 )
 from quorate.values.versions.ended_entries import (
@@ -262,7 +263,7 @@ class NodeVersions:
             seen = self._with_read_puts(record, without_unseen_rounds(record, seen), last_write_wins)
             if last_write_wins and record is not None and record.elements:
                 draft.removes = seen.clock
-            if request.keeps_expiry and (kept := self._expiry_to_keep(record, seen)).origin:
+            if (kept := self._expiry_to_keep(record, seen, request)) is not None:
                 is_own = kept.expiry_ms >= 0
                 draft.expiry_ms = kept.expiry_ms if is_own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
                 draft.kind = kept.kind(draft.expiry_ms, is_own, False)
@@ -308,12 +309,16 @@ class NodeVersions:
         draft.operation = request.operation
         return draft
 
-    def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
-        """The expiry that a KEEPTTL put inherits from `record`. Empty if `record` lacks writes that the context `seen`
-        covers; the put then uses the expiry in its request."""
-        if record is None or not descends(record.clock, seen.clock):
-            return KeptExpiry()
-        return expiry_to_keep(record, self._clock.wall_ms())
+    def _expiry_to_keep(self, record: Record | None, seen: Context, request: PutRequest) -> KeptExpiry | None:
+        """The TTL that a put with the context `seen` inherits from `record`, or None if it uses that in its request."""
+        read_expiry_ms = request.expiry_ms or request.ttl_ms
+        # Most keys have no TTL of their own. Their records do without an origin, which makes merges slower.
+        if not (
+            request.keeps_expiry or (request.inherits_expiry and (read_expiry_ms >= 0 or may_have_own_ttl(record)))
+        ):
+            return None
+        kept = expiry_of_replaced(record, seen.clock, read_expiry_ms, self._clock.wall_ms())
+        return kept if kept.origin and (request.keeps_expiry or max(kept.expiry_ms, read_expiry_ms) >= 0) else None
 
     def _with_read_puts(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
         """Add to the client's context `seen` the puts that the client has read, so that later attempts at those puts
@@ -413,7 +418,7 @@ class NodeVersions:
         clock = clock_excluding(kept, seen.clock)
         resets = context_resets_in(new.elements)
         seen = Context(clock, seen.time, seen.key_hash, seen.ended, resets, (own.actor,), operations)
-        result = PutResult(seen, len(without_losers(new.siblings)))
+        result = PutResult(with_expiry_of(seen, [own]), len(without_losers(new.siblings)))
         return PreparedPut(result, encode_record(new), marker, NO_PREVIOUS, False)
 
     def redo(self, key: bytes, found: PreviousRecord, redo: Redo) -> PreparedPut:

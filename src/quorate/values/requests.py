@@ -90,6 +90,11 @@ class PutRequest(PlainPutRequest, frozen=True):
     """The timestamp of all puts of one MSET, DEL or MULTI (`values.versions.shared_times`). Needs `LEVEL_0_17`."""
     read_clock: VersionVector | None = None
     """What the node of a delete with a `shared_time` has read. A coordinator that lacks any of it catches up first."""
+    inherits_expiry: bool = False
+    """True if the value gets the TTL of the values that its `context` covers. If the coordinator does not hold them,
+    the request's own TTL applies."""
+    spares_collection: bool = False
+    """True if the put is refused while the key holds a collection (`values.plain.flattening`)."""
 
 
 def may_grow(request: PutRequest) -> bool:

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
-from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.requests import PutResult
 from quorate.values.elements.elements import HASH
+from quorate.values.elements.media_types import MEDIA_TYPES
 from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from quorate.values.requests import PutRequest
 from tests.support.clusters.paged_cluster import cluster_of

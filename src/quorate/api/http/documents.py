@@ -45,6 +45,8 @@ class SiblingDocument(msgspec.Struct, frozen=True, omit_defaults=True):
     """The value, if it is UTF-8 text."""
     value_base64: bytes | msgspec.UnsetType = msgspec.UNSET
     """The value in base64, if it is not UTF-8 text."""
+    expires: str | msgspec.UnsetType = msgspec.UNSET
+    """When the value expires, as in RFC 3339. Absent if it never does."""
 
 
 class SiblingsDocument(msgspec.Struct, frozen=True):

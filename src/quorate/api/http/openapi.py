@@ -24,6 +24,10 @@ A bucket and a key are bytes, percent-encoded in paths."""
 
 _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Quorate-Context": ("The versions in this response. Send it with a write to replace them.", {"type": "string"}),
+    "Quorate-Expires": (
+        "When the key expires, which is when its last value does. Absent if it never does.",
+        {"type": "string", "format": "date-time"},
+    ),
     "ETag": ("Changes whenever the response does.", {"type": "string"}),
     "Last-Modified": ("When the value was put, by its coordinator's clock.", {"type": "string"}),
     "Content-Range": ("The bytes that are sent, and the length of the value.", {"type": "string"}),
@@ -32,6 +36,7 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Location": ("The path of the new key, or the target of the redirect.", {"type": "string"}),
     "Allow": ("The allowed methods.", {"type": "string"}),
 }
+_OPTIONAL_HEADERS = ("Quorate-Expires",)
 _REQUEST_ID_HEADER = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
 
@@ -123,7 +128,7 @@ def _describe_response(answer: Answer, schemas: dict[Any, Document]) -> Document
     headers: Document = {"Quorate-Request-Id": _REQUEST_ID_HEADER}
     for name in answer.headers:
         description, schema = _RESPONSE_HEADERS[name]
-        headers[name] = {"description": description, "schema": schema, "required": True}
+        headers[name] = {"description": description, "schema": schema, "required": name not in _OPTIONAL_HEADERS}
     found: Document = {"description": answer.description, "headers": headers}
     content: Document = {media: {} for media in answer.media}
     if answer.document is not None:

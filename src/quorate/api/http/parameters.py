@@ -163,7 +163,10 @@ SINCE_MS = _integer_parameter(
 )
 CALL_PARAMETERS = {parameter.name: parameter for parameter in (BUCKET_IN_QUERY, SINCE_MS)}
 """The query parameters of the operators' calls, by the names of their fields."""
-TTL = _ttl_parameter("Seconds until the value expires; 0: never. The default is the bucket's.")
+TTL = _ttl_parameter(
+    "Seconds until the value expires; 0: never. By default, a put with a `Quorate-Context`, or an `ETag` in "
+    "`If-Match`, keeps the key's TTL, and any other gets the bucket's."
+)
 COLLECTION_TTL = _ttl_parameter(
     "Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays."
 )
@@ -192,7 +195,8 @@ CURSOR = cursor_parameter("The `cursor` of the previous page.")
 CONTEXT = Parameter(
     "Quorate-Context", "header",
     "The versions to replace: the `Quorate-Context` of an earlier response for this key. "
-    "Without it, the write replaces all values. If it is empty, the write adds a sibling.",
+    "Without it, the write replaces all values. If it is empty, the write adds a sibling, "
+    "or in a `conflicts=none` bucket requires that the key is absent.",
     decode_context, {"type": "string", "maxLength": CONTEXT_TOKEN_BYTES_MAX},
 )  # fmt: skip
 OPERATION = Parameter(

@@ -42,7 +42,7 @@ from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.local_control import LocalNodes
 from quorate.interface.reports import documents as reports
 
-_VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
+_VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified", "Quorate-Expires")
 
 
 def _problem_answer(status: int, description: str, *headers: str) -> Answer:
@@ -81,6 +81,7 @@ _VALUE_ANSWERS = (
     ),
 )  # fmt: skip
 _WRONG_TYPE = _problem_answer(409, "The key holds a value of another type.")
+_HOLDS_COLLECTION = _problem_answer(409, "Not done: JSON without a content type would replace a collection.")
 _KEY_ABSENT = _problem_answer(404, "The key holds no value.", "Quorate-Context")
 _WRITE_DONE = Answer(204, "Done.", headers=("Quorate-Context",))
 _CONDITION_UNMET = _problem_answer(
@@ -205,8 +206,8 @@ ROUTES: tuple[Route, ...] = (
     _on_values("GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, Need.READ, _GET_ANSWERS,
                p.R, p.LOCAL, p.TIMEOUT_MS, *p.READ_CONDITIONS),
     _on_values("PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value, Need.WRITE,
-               (*_VALUE_ANSWERS, _WRITE_DONE, _CONDITION_UNMET, _KEY_ABSENT), p.TTL, *_QUORUM_OPTIONS, p.RETURN,
-               *_WRITE_HEADERS, body=Body("The value. Its Content-Type is kept with it.")),
+               (*_VALUE_ANSWERS, _WRITE_DONE, _CONDITION_UNMET, _KEY_ABSENT, _HOLDS_COLLECTION), p.TTL,
+               *_QUORUM_OPTIONS, p.RETURN, *_WRITE_HEADERS, body=Body("The value. Its Content-Type is kept with it.")),
     _on_values("POST", "/v1/buckets/{bucket}/keys", "createValue", "Store a value under a new key.",
                values.create_value, Need.WRITE,
                (Answer(201, "The new key.", media=("text/plain",), headers=("Location", "Quorate-Context")),),
@@ -231,7 +232,8 @@ ROUTES: tuple[Route, ...] = (
                "Write several keys atomically, if conditions hold.", transactions.transact,
                Need.WRITE,  # The handler also checks the buckets that the body names.
                (Answer(204, "All conditions held, and all writes are done."),
-                _problem_answer(412, "Nothing was written; `unmet` has the conditions that do not hold.")),
+                _problem_answer(412, "Nothing was written; `unmet` has the conditions that do not hold."),
+                _HOLDS_COLLECTION),
                *_RETRY_HEADERS,
                body=Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest)),
     # Buckets. Some listings are open to every user. They show only what that user may read.

@@ -23,7 +23,7 @@ _AT_SIGN: Final = ord("@")
 TimeLimit = tuple[int, int, int | None]
 """A parsed TIMEOUT: the limit in milliseconds, the client's clock when it sent the command, and for a retry the time
 since the first attempt (otherwise None)."""
-_TRANSACT_CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
+_TRANSACT_CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"IMPLIED": 5, b"DEL": 2}
 QUEUE_TIMEOUT_MESSAGE: Final = "not done: timed out behind earlier commands for the same key on this connection"
 LATE_REPLY: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
 NOT_GIVEN: Final = -1

@@ -164,7 +164,10 @@ class BucketSink:
         command = self._with_staged_epoch(_with_arguments(command, *_expiry_option(value.expires_ms)))
         if json_error(value.data, value.content_type):
             command = _with_arguments(command, b"IMPORT")
-        reply: bytes = await self._calls.execute(command, self._bucket, None)
+        reply: bytes | list[Any] = await self._calls.execute(command, self._bucket, None)
+        if isinstance(reply, list):
+            # A `conflicts=none` bucket has refused a sibling, and remembers its id. Replace the value, with another id.
+            return await self._send_put(key, value, operation ^ 1, None, age_ms)
         return reply.decode("ascii")
 
     async def _send_delete(self, key: bytes, operation: int, age_ms: float) -> str:

@@ -56,6 +56,7 @@ from quorate.values.elements.elements import (
 )
 from quorate.values.expiry import fields
 from quorate.values.requests import PutRequest
+from quorate.values.versions.contexts import own_expiry_of
 
 
 async def save_string(session: Session, key: Key, value: bytes, content_type: str, seen: Context | None) -> bool:
@@ -78,7 +79,7 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
         return await _put_if_unchanged(
             session, key, COUNTER, seen.clock, (string_with_type(value, content_type), KEEP_EXPIRY_CHANGE)
         )
-    request = string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), context)
+    request = string_put(key, value, content_type, own_expiry_of(found.siblings), session.now_ms(), context)
     if session.is_register(key):
         request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
     elif seen is None:

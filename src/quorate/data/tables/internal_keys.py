@@ -16,10 +16,10 @@ from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.base.plain_text import printable
 from quorate.data.keys import Key
 from quorate.data.tables.table import JSON_TYPE, Table
-from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.interface.store import Store
 from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY, ITEM_PREFIX, TABLE_KEY_PATTERN
 from quorate.values.elements.elements import HASH
+from quorate.values.elements.media_types import MEDIA_TYPES
 
 _decode_item: Final = msgspec.json.Decoder(dict[str, dict[str, msgspec.Raw]]).decode
 

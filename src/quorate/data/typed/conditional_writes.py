@@ -8,19 +8,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_same_key
 from quorate.base.limits import ISOLATED_KEYS_MAX
-from quorate.data.keys import Key, require_no_conflicts
+from quorate.data.keys import Key, condition_for, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.slices import run_in_steps
 from quorate.data.transactions.runner import atomically
+from quorate.data.ttls import BUCKET, with_expiry
 from quorate.data.typed.typed_values import as_typed_put, is_typed
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.metadata.table_names import refuse_completion_key
-from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
+from quorate.values.elements.changes import ASSIGN, IF_PRESENT, IF_UNCHANGED, Change
+from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
 
 
@@ -30,9 +34,16 @@ class Condition(NamedTuple):
     """One of `IF_ABSENT`, `IF_PRESENT` and `IF_UNCHANGED`. The last compares the key with `context`."""
     context: Context = EMPTY_CONTEXT
 
+    @classmethod
+    def of_context(cls, key: Key, context: Context) -> Condition:
+        return cls(key, condition_for(context), context)
+
 
 async def write_if(session: Session, conditions: Sequence[Condition], writes: Sequence[PutRequest]) -> list[int]:
-    """Apply all writes in order if all conditions hold. Returns the indexes of the conditions that failed."""
+    """Apply all writes in order if all conditions hold. Returns the indexes of the conditions that failed.
+
+    If a condition has a key's context, a put that names no TTL keeps the key's.
+    """
     # Sort the keys, so that transactions on the same keys have equal lists, and the runner can batch them.
     keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
     if len(keys) > ISOLATED_KEYS_MAX:
@@ -48,14 +59,25 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
         await run_in_steps(session, as_typed_put(one, session.now_ms(), True)) if is_typed(one.content_type) else one
         for one in writes
     ]
+    with_context = {one.key for one in conditions if one.kind == IF_UNCHANGED}
 
     async def body(inside: Session) -> list[int]:
         unmet = [at for at, condition in enumerate(conditions) if not await _is_condition_met(inside, condition)]
-        for put in () if unmet else puts:
-            await inside.put(put)
+        for write, put in () if unmet else zip(writes, puts, strict=True):
+            keeps_ttl = (write.bucket, write.key) in with_context and write.ttl_ms == BUCKET and not write.delete
+            await inside.put(await _with_ttl_of_key(inside, put) if keeps_ttl else put)
         return unmet
 
     return await atomically(session, keys, body) if keys else []
+
+
+async def _with_ttl_of_key(inside: Session, put: PutRequest) -> PutRequest:
+    expiry_ms = (await inside.get((put.bucket, put.key))).own_expiry_ms
+    if not put.changes:
+        return with_expiry(put, expiry_ms, inside.now_ms())
+    if expiry_ms == BUCKET or len(put.changes) == 1:  # An empty collection deletes the key.
+        return put
+    return replace(put, changes=(*put.changes, Change(ASSIGN, EXPIRY, expiry_ms)))
 
 
 async def snapshot(session: Session, keys: Sequence[Key]) -> list[GetResult]:

@@ -23,6 +23,7 @@ from quorate.base.limits import KIB
 from quorate.data import paged_reads, slices
 from quorate.data.failures import Failed
 from quorate.data.session import Session
+from quorate.data.ttls import with_expiry
 from quorate.data.typed.typed_values import as_sibling, as_typed_put
 from quorate.data.types.streams.stored import HEAD
 from quorate.dynamo.requests import GetResult, PutResult
@@ -55,6 +56,10 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     # A node that is not serving does not know the bucket's mode. Assume `conflicts=none`, which allows all types, so
     # that the put fails as unavailable instead of as invalid.
     is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
+    if request.inherits_expiry and request.condition:
+        # Changes cannot inherit a TTL, so read it. If it changes before the write, the condition fails.
+        found = await session.get((request.bucket, request.key))
+        request = with_expiry(request, found.own_expiry_ms, session.now_ms())
     write = await _convert_to_changes(session, request, session.now_ms(), is_register)
     if not _may_undo_writes(request):
         return await session.put(write)

@@ -31,7 +31,6 @@ from quorate.storage.element_types import Elements, ElementValue, Expiry
 from quorate.values.elements.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
 from quorate.values.elements.elements import (
     EXPIRY,
-    HASH,
     HYPERLOGLOG,
     LIST,
     LIST_MIDDLE,
@@ -43,17 +42,10 @@ from quorate.values.elements.elements import (
     value_of,
     values,
 )
+from quorate.values.elements.media_types import MEDIA_TYPES
 from quorate.values.expiry import fields
 from quorate.values.requests import PutRequest
 
-MEDIA_TYPES: Final = {
-    HASH: "application/vnd.quorate.hash+json",
-    HYPERLOGLOG: "application/vnd.quorate.hyperloglog+json",
-    LIST: "application/vnd.quorate.list+json",
-    SET: "application/vnd.quorate.set+json",
-    SORTED_SET: "application/vnd.quorate.sorted-set+json",
-    STREAM: "application/vnd.quorate.stream+json",
-}
 _KIND_BY_MEDIA_TYPE: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
 _MEMBERS_PER_STEP: Final = 2_048
 _EXPIRY_JSON_KEY: Final = "expires_at_ms"

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import canonical_name
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.interface.calls.arguments import BucketName, Bytes, integer
@@ -67,6 +68,8 @@ class RingReply(StagedRing, Admin, frozen=True, kw_only=True):
     defaults: ShownProperties | UnsetType = UNSET
     has_slow_disk: bool | UnsetType = UNSET
     """Set while the node's syncs take so long that a client should not give up an attempt at a write early."""
+    level: int = FEATURE_LEVEL_MIN
+    """The cluster's feature level, which shows the options that every node accepts."""
 
 
 class ShowRing(AdminCall[RingReply]):

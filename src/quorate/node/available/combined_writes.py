@@ -68,7 +68,7 @@ class CombinedWrites:
         request = request_of(put)
         if put.is_routed or not _may_combine(request):
             return False
-        name: object = (put.key, _kind_of(request), put.w, request.strict)
+        name: object = (put.key, _kind_of(request), put.w, request.strict, request.spares_collection)
         window = self._windows.get(name)
         if window is None:
             window = self._windows[name] = _Window(name)

@@ -1,19 +1,24 @@
-"""Finds the TTL that an edit, such as APPEND or SET with KEEPTTL, inherits from the value it replaces
-(`values.versions.expiry_origins`)."""
+"""Finds the TTL that an edit, such as APPEND, SET with KEEPTTL or a put with a context, inherits from the value it
+replaces (`values.versions.expiry_origins`)."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from quorate.dynamo.versions.dotted_version_vectors import has_seen
 from quorate.dynamo.versions.kinds import (
+    has_own_expiry,
     kind_of,
     own_expiry_ms,
     pack_kind,
     with_blind_flag,
 )
-from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
+from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling, VersionVector
+from quorate.dynamo.versions.version_vectors import descends
 from quorate.values.elements.elements import expiry_elements, has_data_elements
-from quorate.values.expiry.key_epochs import KeyEpoch, is_boundary, key_epoch_of
+from quorate.values.expiry.key_epochs import KeyEpoch, has_live_value, is_boundary, key_epoch_of
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.contexts import longest_lived
 from quorate.values.versions.expiry_origins import (
     Origin,
     Stamp,
@@ -60,6 +65,30 @@ def expiry_to_keep(record: Record, now_ms: int) -> KeptExpiry:
     changes = max([one.changes for one in expiry_versions_in(record) if one.origin == origin], default=0)
     stamp = None if string is None else stamp_to_write(string)
     return KeptExpiry(origin, changes, expiry_ms, stamp or (Stamp() if origin else None))
+
+
+def may_have_own_ttl(record: Record | None) -> bool:
+    """A quick test for whether a client may have set the expiry of any value in `record`."""
+    if record is None:
+        return False
+    return bool(record.elements) or any(one.kind != TOMBSTONE and has_own_expiry(one.kind) for one in record.siblings)
+
+
+def expiry_of_replaced(record: Record | None, seen: VersionVector, read_expiry_ms: int, now_ms: int) -> KeptExpiry:
+    """The TTL that a put inherits from the values that its client has `seen`. Empty if `record` does not hold them.
+
+    `read_expiry_ms` is their own expiry when they were read, or -1. If they have expired since, the new value gets that
+    expiry, and so has expired too.
+    """
+    if record is None or not descends(record.clock, seen):
+        return KeptExpiry()
+    if not has_data_elements(record.elements):
+        replaced = [one for one in live_siblings(record, 0) if has_seen(seen, one)]
+        if not replaced:
+            return KeptExpiry()
+        record = Record(record.clock, [longest_lived(replaced)], record.elements)
+    kept = expiry_to_keep(record, now_ms)
+    return kept if has_live_value(record, now_ms) else kept._replace(expiry_ms=read_expiry_ms)
 
 
 def _string_to_inherit_ttl_from(record: Record, found: KeyEpoch) -> Sibling | None:

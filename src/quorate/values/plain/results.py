@@ -29,7 +29,7 @@ from quorate.values.expiry.fields import summary_of
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import hidden_before, paged_in
 from quorate.values.versions.algebra import live_siblings
-from quorate.values.versions.contexts import client_context, context_of, with_shown
+from quorate.values.versions.contexts import client_context, context_of, with_expiry_of, with_shown
 
 
 def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
@@ -38,9 +38,11 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
     if record is None:
         return GetResult(Context({}, 0, name), [])
     if not record.elements:
-        return GetResult(
-            client_context(record, name) if shows else context_of(record, name), live_siblings(record, now_ms)
-        )
+        live = live_siblings(record, now_ms)
+        if not shows:
+            return GetResult(context_of(record, name), live)
+        context = client_context(record, name)
+        return GetResult(context if live and len(record.siblings) == 1 else with_expiry_of(context, live), live)
     found = key_epoch_of(record, now_ms)
     marks = effective_resets(record.elements, found.since)
     elements = without_reset_increments(found.elements, marks)
@@ -52,7 +54,10 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
             found.hides_fields = 0 < summary_of(paged_in(collection.elements[0]))[1] <= now_ms
         if found.hides_fields:
             collection = replace(collection, fields_expired_ms=now_ms)
-        return GetResult(context_with_totals(record, name, shows), [], collection)
+        context = context_with_totals(record, name, shows)
+        if shows and found.own:
+            context = replace(context, own_expiry_ms=found.expiry_ms)
+        return GetResult(context, [], collection)
     siblings = with_counter(found.siblings, elements)
     if found.since or siblings is not found.siblings or found.expiry_ms:
         # Only siblings need the flag (`values.versions.conflicts`).
@@ -61,7 +66,8 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
             replace(one, kind=blind if has_blind_flag(one.kind) else kind, expiry_ms=found.expiry_ms)
             for one in siblings
         ]
-    return GetResult(context_with_totals(record, name, shows), siblings)
+    context = context_with_totals(record, name, shows)
+    return GetResult(with_expiry_of(context, siblings) if shows else context, siblings)
 
 
 def context_with_totals(record: Record, name: int, shows: bool) -> Context:

@@ -72,7 +72,8 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
 def _narrow_to_read(context: Context, read: list[Sibling]) -> Context:
     """Narrow `context` to the siblings in `read`, which the client was shown. This drops the ids of replaced puts
     (`ended`) that only unread siblings list, because a put that listed those ids could hide the unread siblings."""
-    return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
+    ended = context_of(Record(context.clock, read)).ended
+    return replace(with_shown(context, read), ended=ended, own_expiry_ms=context.own_expiry_ms)
 
 
 def strings_before(record: Record, since: int) -> list[Sibling]:

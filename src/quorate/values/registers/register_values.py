@@ -49,6 +49,7 @@ from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.values.pages.layout import roots_of
 from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.flattening import flattening_failure
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, sibling_of_earlier_attempt
 from quorate.values.plain.results import got
 from quorate.values.registers.completions import CompletionRecords, without_large_replies, without_values
@@ -241,7 +242,7 @@ class RegisterValue:
             return PutResult(_unmatchable_context(context_of(record, self._key_hash)), len(record.siblings))
         return None
 
-    def _put(self, request: PutRequest) -> PutResult:
+    def _put(self, request: PutRequest) -> PutResult | Failure:
         if request.condition != ALWAYS and not self._meets_condition(request):
             if request.repeated and request.operation:
                 if self.record is None:
@@ -254,7 +255,12 @@ class RegisterValue:
             if self.record is not None or request.condition or request.repeated:
                 self._replace_content(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
             return self._done_result()
-        kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, self._clock.wall_ms())
+        now_ms = self._clock.wall_ms()
+        if request.spares_collection and (failure := flattening_failure(self.record, now_ms)) is not None:
+            return failure
+        kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, now_ms)
+        if request.inherits_expiry and (own_ms := got(self.record, 0, now_ms).own_expiry_ms) >= 0:
+            kind, expiry_ms = kind_of(own_ms, True), own_ms
         self._replace_content(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
         return self._done_result()
 

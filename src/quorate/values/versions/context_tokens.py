@@ -134,6 +134,8 @@ def _pack_context(context: Any, resets: Sequence[ObservedReset]) -> bytes:
     """Encode `context` as msgpack, with `resets` in place of its `marks`. Trailing default fields are omitted, to keep
     usual tokens short."""
     fields = [context.clock, context.time, context.key_hash, context.ended, resets, context.shown, context.operations]
+    if context.own_expiry_ms >= 0:
+        return _encode([*fields, context.since, context.unread, context.own_expiry_ms])
     if context.since or context.unread:
         return _encode([*fields, context.since, context.unread])
     return _encode(fields if context.operations else fields[: 6 if context.shown is not None else 5 if resets else 4])

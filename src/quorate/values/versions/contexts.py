@@ -16,8 +16,10 @@ from quorate.base.limits import (
 )
 from quorate.dynamo.versions.aliases import alias_of
 from quorate.dynamo.versions.dotted_version_vectors import by_time, has_seen
+from quorate.dynamo.versions.kinds import has_own_expiry, own_expiry_ms
 from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
+    TOMBSTONE,
     Actor,
     Context,
     Record,
@@ -29,7 +31,7 @@ from quorate.values.elements.elements import latest_time
 from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.versions.attempts import latest_of, representatives
 from quorate.values.versions.ended_entries import hash_of_operation
-from quorate.values.versions.losers import without_loser_flag
+from quorate.values.versions.losers import without_loser_flag, without_losers
 
 
 def context_of(record: Record | None, key_hash: int = 0) -> Context:
@@ -53,15 +55,36 @@ def time_of(record: Record | None) -> int:
 
 
 def client_context(record: Record, key_hash: int) -> Context:
-    """Build the context for a client of an always-writable bucket. It extends `context_of` with the actors and
-    operation ids of the siblings."""
+    """Build the context for a client of an always-writable bucket. It extends `context_of` with the actors, operation
+    ids and expiry of the siblings."""
     siblings, clock = record.siblings, record.clock
     if len(siblings) != 1 or record.elements:
-        return with_shown(context_of(record, key_hash), siblings)
+        return with_expiry_of(with_shown(context_of(record, key_hash), siblings), without_losers(siblings))
     only = siblings[0]
     shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
     ended = only.ended and without_loser_flag(only).ended
-    return Context(clock, only.time, key_hash, ended, (), shown, (operation,) if operation else ())
+    expiry_ms = -1 if only.kind == TOMBSTONE else own_expiry_ms(only.kind, only.expiry_ms)
+    return Context(clock, only.time, key_hash, ended, (), shown, (operation,) if operation else (), 0, (), expiry_ms)
+
+
+def longest_lived(values: list[Sibling]) -> Sibling:
+    """The value that expires last, and so decides the key's TTL. In a tie, a client's TTL beats the bucket's."""
+    return max(values, key=lambda one: (not one.expiry_ms, one.expiry_ms, has_own_expiry(one.kind), one.time))
+
+
+def own_expiry_of(siblings: list[Sibling]) -> int:
+    """The expiry that a merge of `siblings` keeps (0: never), or -1 if the bucket's TTL applies to it."""
+    values = [one for one in siblings if one.kind != TOMBSTONE]
+    if not values:
+        return -1
+    last = longest_lived(values)
+    return own_expiry_ms(last.kind, last.expiry_ms)
+
+
+def with_expiry_of(context: Context, siblings: list[Sibling]) -> Context:
+    """Record in `context` the expiry of the `siblings` that its client has read or written."""
+    expiry_ms = own_expiry_of(siblings)
+    return context if expiry_ms == context.own_expiry_ms else replace(context, own_expiry_ms=expiry_ms)
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:
@@ -151,7 +174,8 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
             clock[sibling.actor] = before
     if record.elements:
         clock = clock_excluding(unseen_elements(record.elements, seen), clock)
-    return with_shown(Context(clock, time_of(record), key_hash, _ids_replaced_by(shown)), shown)
+    context = with_shown(Context(clock, time_of(record), key_hash, _ids_replaced_by(shown)), shown)
+    return context if own is None else with_expiry_of(context, [own])
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:

@@ -341,8 +341,9 @@ def _run_context_command(step: Step, key: Key, words: list[str]) -> object:
         case ["KV.PUT" | "KV.DEL" as command, *arguments]:
             value = arguments.pop(0) if command == "KV.PUT" else ""
             options = dict(zip(arguments[::2], arguments[1::2], strict=True))
-            if "CTX" in options and step.conflicts == "none" and not is_unchanged(step, key, options["CTX"], True):
+            if "CTX" in options and step.conflicts == "none" and not is_unchanged(step, key, options["CTX"]):
                 return _sibling_rows(step, key)
+            end = _expiry_of_put(step, key, options) if command == "KV.PUT" else None
             if "CTX" in options and step.conflicts == "siblings":
                 key.clear(_covered_facts(step, key, options["CTX"]).__contains__)
             elif "CTX" in options and step.conflicts == "lww" and key.choose.maybe():
@@ -351,12 +352,33 @@ def _run_context_command(step: Step, key: Key, words: list[str]) -> object:
                 key.clear(lambda fact: fact.write in puts or fact in read)
             else:
                 key.clear()
-            if command == "KV.PUT":
+            # A value that inherits a past expiry is gone, unless a concurrent write has extended that TTL.
+            has_expired = end is not None and "TTL" not in options and end.is_before(step.now, key.choose)
+            if command == "KV.PUT" and (not has_expired or key.choose.maybe()):
                 key.add(STRING, "", value, options.get("TYPE", ""))
-                seconds = options.get("TTL")
-                key.begin(None if seconds is None else step.now.plus(1000 * int(seconds)) if int(seconds) else NEVER)
+                key.begin(end)
             return "OK"
     raise ValueError(words)
+
+
+def _expiry_of_put(step: Step, key: Key, options: dict[str, str]) -> Moment | None:
+    """Return the own expiry of the value that KV.PUT writes, or None if it gets the bucket's `ttl`.
+
+    A put with a context keeps the TTL that its client has read, or a later one that its coordinator holds.
+    """
+    if "TTL" in options:
+        seconds = int(options["TTL"])
+        return step.now.plus(1000 * seconds) if seconds else NEVER
+    if "CTX" not in options:
+        return None
+    if step.conflicts == "none":
+        return key.own_expiry
+    seen, visible = _context_facts(step, options["CTX"])
+    if not seen:
+        return None
+    read = [one.end if one.own else None for one in lifetimes_in(sorted(visible, key=lambda fact: fact[:4]))]
+    later = [one.end for one in lifetimes_in([fact for fact in key.all if fact not in seen]) if one.own]
+    return key.choose.one_of(list(dict.fromkeys([*(read or [None]), *later])))
 
 
 def _visible_facts(key: Key) -> frozenset[Fact]:
@@ -385,13 +407,13 @@ def _covered_facts(step: Step, key: Key, name: str) -> frozenset[Fact]:
     return frozenset() if rewritten and key.choose.maybe() else _facts_read_by_context(step, key, name)
 
 
-def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:
+def is_unchanged(step: Step, key: Key, context: str) -> bool:
     """True if the key counts as unchanged since `context` was read.
 
     The model also allows False for an equal value, because a write may have left the value as it was.
     """
     seen = _context_facts(step, context)[1]
-    return (seen == _visible_facts(key) or (empty_is_ignored and not seen)) and not key.choose.maybe()
+    return seen == _visible_facts(key) and not key.choose.maybe()
 
 
 def _sibling_rows(step: Step, key: Key) -> list[Row]:

@@ -115,6 +115,11 @@ class Operation:
     def keeps_expiry(self) -> bool:
         return self.commands[0][0] == "APPEND" or "KEEPTTL" in self.commands[0]
 
+    def may_keep_expiry(self, choose: Chooser) -> bool:
+        """True if concurrent TTL changes apply to the value. For a put with a context, they do only if its client or
+        its coordinator has seen a TTL."""
+        return self.keeps_expiry or (self.commands[0][0] == "KV.PUT" and "CTX" in self.commands[0] and choose.maybe())
+
     @property
     def writes_first(self) -> bool:
         """True for a write in two steps: it replaces the coordinator's own versions, and then the other versions that
@@ -625,7 +630,7 @@ class _Search:
             alone=alone and operation.round not in self._rounds_with_contexts,
             inherits=bool(self._inherits_ttl_mask >> number & 1),
             binds_lifetime="none" not in operation.conflicts,
-            is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_expiry,
+            is_edit=lambda write: self._history[write // COMMANDS_MAX].may_keep_expiry(choose),
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
             facts=set(view.facts),
             unseen=unseen,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import email
+from datetime import datetime
 from typing import Any
 
 import pytest
@@ -244,6 +245,23 @@ def test_malformed_requests_are_refused(path: str, status: int) -> None:
 def test_the_longest_key_is_accepted_even_when_fully_escaped() -> None:
     async def story(http: Session) -> None:
         assert (await http.put("/v1/buckets/carts/keys/" + "%FF" * limits.KEY_BYTES_MAX)).status == 204
+
+    run(story)
+
+
+def test_reads_show_when_values_expire() -> None:
+    async def story(http: Session) -> None:
+        await http.put()
+        assert "Quorate-Expires" not in (await http.get()).headers
+        await http.put(f"{KEY}?ttl=600")
+        later = (await http.get()).headers["Quorate-Expires"]
+        assert round(datetime.fromisoformat(later).timestamp() * 1000) == http.clock.wall_ms() + 600_000
+        await http.put(f"{KEY}?ttl=60", b"eggs", Quorate_Context="")
+        siblings = await http.get()
+        expiries = sorted([one["expires"] for one in siblings.json()["siblings"]])
+        assert expiries[0] < expiries[1] == siblings.headers["Quorate-Expires"] == later
+        parts = (await http.get(Accept="multipart/mixed")).body
+        assert all(f"Quorate-Expires: {one}\r\n".encode() in parts for one in expiries)
 
     run(story)
 

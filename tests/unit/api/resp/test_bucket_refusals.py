@@ -6,9 +6,9 @@ import pytest
 
 from quorate.api.resp.command import NOT_IN_TRANSACTIONS
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.values.elements.elements import LIST
+from quorate.values.elements.media_types import MEDIA_TYPES
 from tests.support.scenarios.isolated_sessions import Clients
 
 WELL_FORMED_COMMANDS = """

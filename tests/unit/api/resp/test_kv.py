@@ -81,9 +81,8 @@ def test_a_context_acts_as_a_condition_in_a_conflicts_none_bucket() -> None:
     first = session.call("KV.PUT", "b:k", "1", "CTX", absent)
     assert isinstance(first, bytes)
     session.call("KV.PUT", "b:k", "2")
-    for seen in (absent, first):
+    for seen in (absent, first, b""):
         assert session.call("KV.PUT", "b:k", "3", "CTX", seen)[1][0][0] == b"2"
-    assert isinstance(session.call("KV.PUT", "b:k", "4", "CTX", ""), bytes), "the empty one covers nothing"
 
 
 def test_a_put_of_a_typed_value_can_have_a_condition() -> None:

@@ -15,12 +15,13 @@ from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTER_COUNT, registers_of
 from quorate.base.steps import finished
 from quorate.client.asynchronous_collections import _decode_field, _encode_field_value
-from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_of
+from quorate.data.typed.typed_values import as_typed_put, siblings_of
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.storage.element_types import Element
 from quorate.values.elements.changes import ASSIGN, CLEAR, Change
 from quorate.values.elements.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, encode_score
+from quorate.values.elements.media_types import MEDIA_TYPES
 from quorate.values.expiry.fields import assignments
 from quorate.values.requests import PutRequest
 from tests.support.project.sampling import examples

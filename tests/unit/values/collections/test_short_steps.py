@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import pause
 from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.elements.elements import HASH
+from quorate.values.elements.media_types import MEDIA_TYPES
 from tests.support.clusters.paged_cluster import both_bucket_kinds, client, cluster_of, field_arguments
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import ClusterClient

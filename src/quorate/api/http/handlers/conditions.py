@@ -49,6 +49,12 @@ def is_conditional(call: Call) -> bool:
     return True
 
 
+def has_entity_tag(call: Call) -> bool:
+    """True if If-Match names the version that the write replaces."""
+    match: Tags | None = call.options.get("If-Match")
+    return match is not None and not match.wildcard
+
+
 async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaitable[PutResult]]) -> PutResult:
     """Call `write(condition, context)` until the write is done, or the request's conditions are known to fail. In that
     case, the result's `before` is the key's current value."""

@@ -30,11 +30,16 @@ from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.values.versions.context_tokens import encode_compressed_context, encode_context
+from quorate.values.versions.contexts import longest_lived
 
+EXPIRES_HEADER: Final = "Quorate-Expires"
+"""The standard `Expires` would let caches serve the value until then."""
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"
 _HEADER_TOKENS_BYTES_MAX: Final = 3_400
 """With the other headers, this stays below 4 KiB, beyond which nginx answers 502 by default."""
+_TIMESTAMP_MS_MAX: Final = 253_402_300_799_000
+"""The end of the year 9999. Redis clients can set later expiries, which RFC 3339 cannot express."""
 VALUE_SECURITY_HEADERS: Final = {
     "Cache-Control": "no-cache",
     "X-Content-Type-Options": "nosniff",
@@ -69,6 +74,8 @@ async def respond_to_get(call: Call, result: GetResult) -> Response:
     headers["ETag"] = f'"{tag}"'
     modified_ms = max([sibling.time for sibling in siblings]) >> 16
     headers["Last-Modified"] = http_date(modified_ms // 1000)
+    if expiry_ms := (siblings[0] if len(siblings) == 1 else longest_lived(siblings)).expiry_ms:
+        headers[EXPIRES_HEADER] = format_timestamp(expiry_ms)
     # The conditions of a write apply to the old value, and not to the new one that `?return=value` sends.
     options = call.options if call.request.method in ("GET", "HEAD") else {}
     if len(siblings) > 1:
@@ -115,7 +122,7 @@ async def _send_value(call: Call, headers: dict[str, str], value: bytes) -> Resp
 
 def format_timestamp(unix_ms: int) -> str:
     """Format a time as in RFC 3339, with milliseconds."""
-    moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
+    moment = datetime.fromtimestamp(min(unix_ms, _TIMESTAMP_MS_MAX) / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
@@ -125,21 +132,23 @@ def documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
     for sibling in siblings:
         content_type = sibling.content_type or CONTENT_TYPE_DEFAULT
         changed = format_timestamp(sibling.time >> 16)
+        expires = format_timestamp(sibling.expiry_ms) if sibling.expiry_ms else msgspec.UNSET
         try:
-            documents.append(SiblingDocument(content_type, changed, value=sibling.value.decode()))
+            documents.append(SiblingDocument(content_type, changed, value=sibling.value.decode(), expires=expires))
         except UnicodeDecodeError:
-            documents.append(SiblingDocument(content_type, changed, value_base64=sibling.value))
+            documents.append(SiblingDocument(content_type, changed, value_base64=sibling.value, expires=expires))
     return documents
 
 
 def multipart_body(siblings: list[Sibling], boundary: str) -> bytes:
-    """Encode all siblings as a multipart body, each with its content type and time (RFC 2046, §5.1)."""
+    """Encode all siblings as a multipart body, each with its content type and times (RFC 2046, §5.1)."""
     pieces: list[bytes] = []
     for sibling in siblings:
         written = http_date((sibling.time >> 16) // 1000)
+        expires = f"{EXPIRES_HEADER}: {format_timestamp(sibling.expiry_ms)}\r\n" if sibling.expiry_ms else ""
         head = (
             f"--{boundary}\r\nContent-Type: {sibling.content_type.strip() or CONTENT_TYPE_DEFAULT}\r\n"
-            f"Last-Modified: {written}\r\nContent-Length: {len(sibling.value)}\r\n\r\n"
+            f"Last-Modified: {written}\r\n{expires}Content-Length: {len(sibling.value)}\r\n\r\n"
         )
         pieces += [head.encode(), sibling.value, b"\r\n"]
     pieces.append(f"--{boundary}--\r\n".encode())
@@ -162,10 +171,12 @@ def http_date(unix_s: int) -> str:
 def _entity_tag(context: Context, token: str, siblings: list[Sibling], multipart: bool) -> str:
     """The entity tag of a response. It ignores the context fields that were added in later releases, so that all
     releases compute the same tag. `token` is the context's `header_token`."""
-    basic = replace(context, shown=None, operations=(), since=0, unread=())
+    basic = replace(context, shown=None, operations=(), since=0, unread=(), own_expiry_ms=-1)
     if context.marks or basic != context:
         token = encode_context(basic)
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
+    if len(siblings) > 1:  # The body has their expiries.
+        form += "".join([f"@{sibling.expiry_ms}" for sibling in siblings if sibling.expiry_ms])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())
 
 

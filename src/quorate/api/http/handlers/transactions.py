@@ -15,6 +15,7 @@ from quorate.api.http.call import Call
 from quorate.api.http.documents import Name, Seconds, bytes_of
 from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.problems import Problem
+from quorate.base.byte_scans import is_object_or_array
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, ISOLATED_KEYS_MAX
@@ -24,7 +25,7 @@ from quorate.data.tables.internal_keys import check_plain_write
 from quorate.data.ttls import BUCKET
 from quorate.data.typed.conditional_writes import Condition, write_if
 from quorate.data.typed.json_check import check_json
-from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT
 from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import decode_context
 
@@ -36,7 +37,8 @@ class ConditionDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     bucket: Name | UnsetType = UNSET
     """The default is the bucket in the path."""
     context: str | UnsetType = UNSET
-    """Requires that the key has not changed since the response with this `Quorate-Context`."""
+    """Requires that the key has not changed since the response with this `Quorate-Context`. An empty one requires that
+    the key is absent."""
     exists: bool | UnsetType = UNSET
 
 
@@ -51,7 +53,8 @@ class WriteDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     delete: bool = False
     content_type: str = ""
     ttl: Seconds | UnsetType = UNSET
-    """Seconds until the value expires; 0: never. The default is the bucket's."""
+    """Seconds until the value expires; 0: never. By default, a key whose condition has a `context` keeps its TTL, and
+    any other gets the bucket's."""
 
 
 class TransactionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -108,7 +111,7 @@ def _parse_condition(key: Key, document: ConditionDocument) -> Condition:
     if (document.context is UNSET) == (document.exists is UNSET):
         raise CallerError("each condition needs either `context` or `exists`, not both")
     if isinstance(document.context, str):
-        return Condition(key, IF_UNCHANGED, decode_context(document.context))
+        return Condition.of_context(key, decode_context(document.context))
     return Condition(key, IF_PRESENT if document.exists else IF_ABSENT)
 
 
@@ -124,4 +127,5 @@ def _parse_write(key: Key, document: WriteDocument) -> PutRequest:
     kind = content_type(document.content_type.encode(), "content_type")
     check_json(values[0], kind)
     ttl_ms = BUCKET if document.ttl is UNSET else 1000 * document.ttl
-    return PutRequest(*key, values[0], kind, ttl_ms=ttl_ms)
+    spares_collection = not kind and is_object_or_array(values[0])
+    return PutRequest(*key, values[0], kind, ttl_ms=ttl_ms, spares_collection=spares_collection)

@@ -1,7 +1,7 @@
 """Handlers for GET, HEAD, PUT and DELETE of a key, and for the POST that creates one.
 
 A write without a context replaces all of the key's values. A write with a context replaces only those that the context
-covers, so with an empty context it adds a sibling.
+covers, so with an empty context it adds a sibling. It keeps their TTL, unless it names one.
 
 Writes can have conditions in `conflicts=none` buckets (`conditions`). If-Modified-Since is ignored, because two values
 can be written in one second, and a cache would keep the first.
@@ -19,12 +19,13 @@ from msgspec.structs import replace
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body, read_value
 from quorate.api.http.call import Call, Response, ShortResponse
-from quorate.api.http.handlers.conditions import is_conditional, precondition_problem, write_if_met
+from quorate.api.http.handlers.conditions import has_entity_tag, is_conditional, precondition_problem, write_if_met
 from quorate.api.http.handlers.siblings import header_token, respond_to_get
 from quorate.api.http.problems import Problem
+from quorate.base.byte_scans import is_object_or_array
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
-from quorate.data.ttls import BUCKET
+from quorate.data.ttls import BUCKET, with_inherited_ttl
 from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed
@@ -35,6 +36,8 @@ from quorate.values.requests import PutRequest
 _NEW_KEY_BYTES = 16
 _DELETE_BODY_BYTES_MAX = 64 * 1024
 """The size limit for the body of a DELETE, which is read and discarded."""
+_UNCHOSEN_TYPES = ("", "application/x-www-form-urlencoded")
+"""The content types of a put whose user has chosen none. curl and Python's urllib send the second by default."""
 
 
 async def get_value(call: Call) -> Response:
@@ -47,9 +50,9 @@ async def put_value(call: Call) -> Response:
     value = await read_value(call)
     check_json(value, kind)
     ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
-    return await _write_and_respond(
-        call, PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation), conditional
-    )
+    spares = kind in _UNCHOSEN_TYPES and is_object_or_array(value)
+    request = PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation, spares_collection=spares)
+    return await _write_and_respond(call, request, conditional)
 
 
 async def create_value(call: Call) -> web.StreamResponse:
@@ -83,9 +86,13 @@ async def _put_typed(session: Session, request: PutRequest) -> PutResult:
 
 async def _write_and_respond(call: Call, request: PutRequest, conditional: bool) -> Response:
     typed = is_typed(request.content_type)
+    # Other conditions may be checked with a context too, but their client has sent none.
+    names_version = not conditional or has_entity_tag(call)
 
     async def write(condition: int, context: Context | None) -> PutResult:
         put = replace(request, condition=condition, context=context)
+        if context is not None and names_version:
+            put = with_inherited_ttl(put, call.server.clock.wall_ms())
         if put.operation and "Quorate-Retry-Age" in call.options:
             put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
         return await call.perform(lambda session: (_put_typed if typed else typed_reads.put)(session, put))

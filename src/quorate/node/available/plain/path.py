@@ -54,6 +54,8 @@ from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
 from quorate.values.pages.selections import LongSelection
+from quorate.values.plain.flattening import flattening_failure
+from quorate.values.plain.operations import has_seen_operation
 from quorate.values.requests import PutRequest
 
 
@@ -107,7 +109,7 @@ class PlainPath(Path):
         except (CallerError, Overloaded, StorageError) as error:
             made = failure_of(error)
         if not isinstance(made, PreparedPut):
-            self.refuse(put, made)
+            self._end_with(put, made)
             return
         # 6. Remember this write and those that it replaces, to recognise their retries.
         if request.operation and placement.coordinates:
@@ -204,6 +206,10 @@ class PlainPath(Path):
             earlier = repeats.missing_version_failure(node, placement, key, record, request)
         if earlier is not None and isinstance(earlier, Failure):
             return earlier
+        if request.spares_collection and earlier is None and first is None:
+            failure = flattening_failure(record, node.ports.clock.wall_ms())
+            if failure is not None and not (request.operation and has_seen_operation(record, request.operation)):
+                return failure
         rules = rules_for_put(node, bucket, placement, request.context, record)
         made = earlier or self._paged_puts.coordinate(
             key, found, request, bucket.ttl_ms, bucket.last_write_wins, first, rules
@@ -219,6 +225,12 @@ class PlainPath(Path):
         if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put, made):
             return made.with_body(hiding_older(made.body))
         return made
+
+    def _end_with(self, put: Put, failure: Failure) -> None:
+        if failure.kind == "wrong type":  # As on the other paths, this does not count as a failed put.
+            put.reply(failure)
+        else:
+            self.refuse(put, failure)
 
     def _must_hide_older(self, put: Put, made: PreparedPut) -> bool:
         """True if `put` must hide older siblings explicitly: it replaces all values in a bucket that keeps siblings,
@@ -274,4 +286,6 @@ def _has_incomplete_context(request: PutRequest) -> bool:
 
 
 def _is_set_or_del(request: PutRequest) -> bool:
-    return request.context is None and not request.operation and not request.content_type and not request.shared_time
+    if request.context is not None or request.spares_collection:
+        return False
+    return not request.operation and not request.content_type and not request.shared_time

@@ -1,11 +1,15 @@
 """KV.GET, KV.PUT and KV.DEL: Dynamo's interface, with contexts and siblings.
 
     KV.GET key [R n] [TIMEOUT ms] [LIFETIMES] [LOCAL]  -> [context, [[value, content-type, written, expires] ...]]
-    KV.PUT key value [TTL s | PXAT unix-ms] [TYPE content-type] [the options of KV.DEL]  -> context
-    KV.DEL key [CTX c] [W n] [OP id] [STRICT] [TIMEOUT ms] [IF condition]                -> context
+    KV.PUT key value [TTL s | PXAT unix-ms] [TYPE content-type [IMPLIED]] [the options of KV.DEL]  -> context
+    KV.DEL key [CTX c] [W n] [OP id] [STRICT] [TIMEOUT ms] [IF condition]                          -> context
 
 A context is an opaque token for one key. A write with a context replaces the versions that its client has read, and a
-write without one replaces all. The empty context replaces none, so its value becomes a sibling.
+write without one replaces all. The empty context replaces none, so its value becomes a sibling. A put with a
+context keeps the TTL, unless it names one.
+
+A JSON object or array replaces a collection only with a `TYPE` that the user has chosen. `IMPLIED` marks one that a
+client library has derived from the value (`values.plain.flattening`).
 
 KV.GET lists the oldest sibling first. Its times are Unix milliseconds, and `expires` is 0 for never. With `LIFETIMES`,
 each row has one more element: 1 if the value uses the bucket's `ttl`, and otherwise 0. That element is optional because
@@ -13,7 +17,8 @@ released clients expect an exact number of elements. `LOCAL` reads a `conflicts=
 region, which may be old.
 
 In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional, and `CTX` means `IF
-context`. If the condition fails, the reply is that of KV.GET, so the client can retry without another read.
+context`. The empty context means `ABSENT`. If the condition fails, the reply is that of KV.GET, so the client can retry
+without another read.
 """
 
 from __future__ import annotations
@@ -33,23 +38,24 @@ from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_l
 from quorate.api.resp.overload_retries import FastPathSession, PendingRead, PendingWrite
 from quorate.api.resp.replies import bulk_header
 from quorate.api.resp.traits import has_option, only_if
+from quorate.base.byte_scans import is_object_or_array
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import stored_bucket
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads
-from quorate.data.keys import CONDITIONS_NEED, Key, condition_of_context
+from quorate.data.keys import CONDITIONS_NEED, Key, condition_for, condition_of_context
 from quorate.data.run_command import run_command
 from quorate.data.session_settings import Options
 from quorate.data.tables.protection import context_of_kept_description
-from quorate.data.ttls import TTL_MS_MAX, expiring_at, uses_bucket_ttl
+from quorate.data.ttls import TTL_MS_MAX, expiring_at, uses_bucket_ttl, with_inherited_ttl
 from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed, siblings_of
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context, Sibling
-from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 from quorate.values.plain.operations import AGE_ASSUMED
 from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 from quorate.values.versions.context_tokens import context_token, decode_context
@@ -95,7 +101,7 @@ class PendingKvPut(PendingWrite):
         if self.connection.announces and not is_typed(self.request.content_type):
             announce_put(self, self.request, result)
         if not isinstance(result, PutResult):
-            self.fill(replies.failure(result))
+            self.fill(encode_put_failure(result))
         elif result.done or result.before is None:
             self.fill(replies.bulk(context_token(result.context)))
         elif paged_reads.size_in_pages(result.before):
@@ -113,6 +119,11 @@ class PendingKvPut(PendingWrite):
             self.fill(replies.failure(kept))
         else:
             self.fill(replies.bulk(context_token(kept)))
+
+
+def encode_put_failure(failure: Failure) -> bytes:
+    """Encode the failure of a put. Unlike in Redis's commands, WRONGTYPE has a message that names the next step."""
+    return replies.error("WRONGTYPE", failure.message) if failure.kind == "wrong type" else replies.failure(failure)
 
 
 def encode_get_reply(result: GetResult) -> bytes:
@@ -183,6 +194,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         kind = parse_options(arguments, 3, _PUT_OPTIONS).get(b"TYPE", "")
         if not is_typed(kind):  # The parser has already checked the size of a collection.
             connection.server.database.check_value(value)
+    has_chosen_type = False
     if len(arguments) == 3:
         request = PutRequest(bucket, key, value)
     # Fast path for the Python client's plain put.
@@ -208,6 +220,9 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         if is_table_description(connection.server.store, bucket, key) and b"IF" not in options:
             _put_description(connection, request)
             return
+        has_chosen_type = b"TYPE" in options and b"IMPLIED" not in options
+    if not has_chosen_type and is_object_or_array(value):
+        request = replace(request, spares_collection=True)
     start_put(connection, request)
 
 
@@ -270,6 +285,8 @@ def _parse_write_request(
     )
     if b"PXAT" in options:
         request = with_exact_expiry(request, options, connection.server.clock.wall_ms())
+    elif context is not None:
+        request = with_inherited_ttl(request, connection.server.clock.wall_ms())
     return request if limit[2] is None else _mark_as_retry(connection, request, limit[0], limit[2])
 
 
@@ -323,9 +340,10 @@ def _parse_condition(
     if name in (b"ABSENT", b"PRESENT"):
         return IF_ABSENT if name == b"ABSENT" else IF_PRESENT, None
     try:
-        return IF_UNCHANGED, decode_context(text)
+        context = decode_context(text)
     except CallerError as error:
         raise CallerError(f"expected ABSENT, PRESENT or a context after IF: {error}") from None
+    return condition_for(context), context
 
 
 def _parse_ttl_ms(text: bytes) -> int:
@@ -359,6 +377,7 @@ _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
     b"TTL": _parse_ttl_ms,
     **PXAT_OPTION,
     b"TYPE": content_type,
+    b"IMPLIED": flag,
     b"IMPORT": flag,  # An export may have invalid JSON, which earlier releases have stored.
 }
 

@@ -60,6 +60,7 @@ def _describe_ring(caller: Caller) -> RingReply:
     return RingReply(
         **asdict(ring),
         default_n=defaults.n,
+        level=store.level(),
         groups=caller.session.server.topology.groups_by_leader() or UNSET,
         database_pins={name: pin for name, pin in pins.items() if pin is not None and pin != defaults.pin} or UNSET,
         defaults=show_properties(defaults, defaults) if affects_routing else UNSET,
