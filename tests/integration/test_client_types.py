@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 import redis
@@ -149,22 +151,89 @@ def test_each_method_of_a_bucket_works_on_each_type_or_is_refused(db, store, whe
 
 
 @pytest.mark.parametrize("kind", ["map", "set", "sorted_set", "list"])
-def test_a_collection_that_was_read_is_put_back_only_with_a_content_type(db, store, kind):
+def test_a_collection_is_put_back_only_with_a_content_type(db, store, kind):
     bucket, key = db.bucket("types-none"), f"put-back-{kind}"
     type_now = store("types-none", key, kind)
     stored_type, (sibling,) = type_now(), bucket.get(key).siblings
     for put_back in (
         lambda: bucket.put(key, sibling.value),
-        lambda: bucket.put_many({key: sibling.value}),
+        lambda: bucket.put(key, sibling.data),
+        lambda: bucket.put(key, ["x" * 100_000]),
         lambda: db.transaction(lambda tx: tx.bucket("types-none").put(key, sibling.value)),
     ):
         bucket.put(key, sibling.value, content_type=sibling.content_type)
-        with pytest.raises(quorate.WrongType, match="content_type"):
+        with pytest.raises(quorate.WrongType, match=re.escape(sibling.content_type)):
             put_back()
         assert (type_now(), bucket.get(key).value) == (stored_type, sibling.value)
-    bucket.delete(key)
-    bucket.put(key, sibling.value)
+    with pytest.raises(quorate.BatchError) as refused:
+        bucket.put_many({key: sibling.value})
+    assert isinstance(refused.value.errors[key], quorate.WrongType)
+    db.transaction(lambda tx: (tx.bucket("types-none").delete(key), tx.bucket("types-none").put(key, sibling.value)))
     assert type_now() == b"string"
+
+
+def test_http_replaces_a_collection_with_json_only_if_it_has_a_content_type(store, shared_cluster):
+    type_now, path = store("types-none", "sent", "map"), "/v1/buckets/types-none"
+    send = partial(send_http_request, shared_cluster, 1)
+    transaction = json.dumps({"writes": [{"key": "sent", "value": "[1]"}]}).encode()
+    refusals = [
+        send("PUT", f"{path}/keys/sent", b"[1]"),
+        send("PUT", f"{path}/keys/sent", b"[1]", Content_Type="application/x-www-form-urlencoded"),
+        send("POST", f"{path}/transaction", transaction, Content_Type="application/json"),
+    ]
+    assert ([reply.status for reply in refusals], type_now()) == ([409] * 3, b"hash")
+    assert send("PUT", f"{path}/keys/sent", b"[1]", Content_Type="application/json").status == 204
+
+
+def test_a_put_with_a_context_keeps_the_ttl_in_every_interface(db, shared_cluster):
+    bucket, path = db.bucket("types-none"), "/v1/buckets/types-none"
+    send = partial(send_http_request, shared_cluster, 1)
+
+    def transact(context):
+        document = {"conditions": [{"key": "kept", "context": context}], "writes": [{"key": "kept", "value": "new"}]}
+        send("POST", f"{path}/transaction", json.dumps(document).encode(), Content_Type="application/json")
+
+    def read_and_put(tx, deletes=False):
+        inside = tx.bucket("types-none")
+        inside.get("kept")
+        if deletes:
+            inside.delete("kept")
+        inside.put("kept", "new")
+
+    for put, keeps in [
+        (lambda context: bucket.put("kept", "new", context), True),
+        (lambda context: bucket.put("kept", "new", context, ttl=0), False),
+        (lambda context: bucket.put_many({"kept": "new"}, contexts={"kept": context}), True),
+        (lambda _: db.transaction(read_and_put), True),
+        (lambda _: db.transaction(partial(read_and_put, deletes=True)), False),
+        (lambda context: send("PUT", f"{path}/keys/kept", b"new", Quorate_Context=context), True),
+        (lambda context: send("PUT", f"{path}/keys/kept?ttl=0", b"new", Quorate_Context=context), False),
+        (lambda context: send("PUT", f"{path}/keys/kept", b"new", If_Match=f'"{context}"'), True),
+        (lambda _: send("PUT", f"{path}/keys/kept", b"new", If_None_Match='"other"'), False),
+        (transact, True),
+        (lambda context: shared_cluster.cli("put", "types-none", "kept", "new", "--context", context), True),
+    ]:
+        context = bucket.put("kept", "old", ttl=1_000)
+        (old,) = bucket.get("kept").siblings
+        put(context)
+        (new,) = bucket.get("kept").siblings
+        assert (new.data, new.expires_ms) == (b"new", old.expires_ms if keeps else 0)
+
+
+def test_an_empty_context_creates_a_key_only_once_in_a_conflicts_none_bucket(db, shared_cluster):
+    bucket, path = db.bucket("types-none"), "/v1/buckets/types-none"
+    send = partial(send_http_request, shared_cluster, 1)
+    bucket.put("once", "first", context="")
+    with pytest.raises(quorate.ConditionNotMet):
+        bucket.put("once", "second", context="")
+    transaction = json.dumps({"conditions": [{"key": "once", "context": ""}]}).encode()
+    check = partial(send, "POST", f"{path}/transaction", transaction, Content_Type="application/json")
+    refusals = [send(method, f"{path}/keys/once", b"x", Quorate_Context="") for method in ("PUT", "DELETE")]
+    assert [reply.status for reply in (*refusals, check())] == [412] * 3
+    assert shared_cluster.cli("put", "types-none", "once", "second", "--context", "").returncode == 7
+    assert bucket.get("once").value == "first"
+    bucket.delete("once")
+    assert check().status == 204
 
 
 def test_an_asyncio_client_replaces_a_map_with_json_only_if_asked_to(db, shared_cluster):
@@ -184,7 +253,7 @@ def test_an_asyncio_client_replaces_a_map_with_json_only_if_asked_to(db, shared_
 def test_the_command_line_replaces_a_collection_with_json_only_if_asked_to(store, shared_cluster):
     type_now, put = store("types-none", "piped", "map"), ("put", "types-none", "piped", '{"m": "1"}')
     refused = shared_cluster.cli(*put)
-    assert refused.returncode and b"--type application/vnd.quorate.hash+json" in refused.stderr
+    assert refused.returncode and b"application/vnd.quorate.hash+json" in refused.stderr
     assert type_now() == b"hash"
     assert (shared_cluster.cli(*put, "--type", "json").returncode, type_now()) == (0, b"string")
 

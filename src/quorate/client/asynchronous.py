@@ -203,17 +203,18 @@ class Bucket[Written = Any, Read = Any]:
 
         By default, the value replaces whatever the key holds. With the `context` of an earlier get or put, it replaces
         only the values seen then. With an empty `context`, it is added as a sibling, if the bucket keeps siblings.
+        With `context` or `if_context`, the key keeps its own TTL, as in `update`, unless you pass `ttl`.
 
         `w` is the number of replicas that must store it, and `ttl` the time until it expires, with 0 for never. Both
         default to the bucket's properties. With `strict`, fallback nodes do not count towards `w`.
 
         In a `conflicts=none` bucket, a put can have a condition: `if_absent`, `if_present`, or `if_context`, which
-        requires that the key is unchanged since that context. There, `context` acts like `if_context`. If the condition
-        is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got` is the key's current content. Other
-        buckets refuse conditions with a `CallerError`.
+        requires that the key is unchanged since that context. There, `context` acts like `if_context`, and an empty one
+        like `if_absent`. If the condition is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got`
+        is the key's current content. Other buckets refuse conditions with a `CallerError`.
 
-        If this client has lately read the key as a map, set or other collection, a dictionary or list needs a
-        `content_type`. Without one, it would replace the collection with plain JSON, and raises `WrongType`.
+        If the key holds a map, set or other collection, a JSON object or array needs a `content_type`. Without one, it
+        would turn the collection into plain JSON, and raises `WrongType`.
         """
         codec = codec or self._codec
         writer = None if codec is None else await codec_for_write(self._calls, self._name, codec, timeout_ms)
@@ -229,13 +230,9 @@ class Bucket[Written = Any, Read = Any]:
             writer,
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
+            self._calls.level(),
         )
-        if content_type is None and self._calls.read_collections.may_flatten(self._name, key, value, writer):
-            await self._refuse_flattening(key, timeout_ms)
         return await self._write(command, key, codec, timeout_ms)
-
-    async def _refuse_flattening(self, key: Key, timeout_ms: float | None) -> None:
-        self._calls.read_collections.refuse_flattening(self._name, key, await self.get(key, timeout_ms=timeout_ms))
 
     async def add(
         self,
@@ -284,9 +281,7 @@ class Bucket[Written = Any, Read = Any]:
         reply = await self._calls.execute(command, self._name, timeout_ms)
         if (transaction := RUNNING_TRANSACTION.get()) is not None and not local:
             reply = await transaction._join_read(self._calls, self._name, key, reply)
-        got = got_of_reply(reply, codec or self._codec, key)
-        self._calls.read_collections.note(self._name, key, got)
-        return got
+        return got_of_reply(reply, codec or self._codec, key)
 
     async def get_many[KeyT: Key](
         self,
@@ -307,9 +302,7 @@ class Bucket[Written = Any, Read = Any]:
         if (transaction := RUNNING_TRANSACTION.get()) is not None and not local:
             join = partial(transaction._join_read, self._calls, self._name)
             replies = [await join(key, reply) for key, reply in zip(reads, replies, strict=True)]
-        found = {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
-        self._calls.read_collections.note_all(self._name, found.items())
-        return found
+        return {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
 
     async def put_many[KeyT: Key](
         self,
@@ -329,19 +322,27 @@ class Bucket[Written = Any, Read = Any]:
         """
         if not isinstance(values, Mapping):
             raise CallerError(f"put_many takes a dictionary of keys and values; got a {type(values).__name__}")
-        writes, seen = {}, contexts or {}
+        writes, seen, level = {}, contexts or {}, self._calls.level()
         writer = await codec_for_write(self._calls, self._name, self._codec, timeout_ms)
         for key, value in values.items():
             try:
                 writes[key] = commands.put_command(
-                    self._name, key, value, commands.operation_id(), seen.get(key), w, ttl, None, writer, strict
+                    self._name,
+                    key,
+                    value,
+                    commands.operation_id(),
+                    seen.get(key),
+                    w,
+                    ttl,
+                    None,
+                    writer,
+                    strict,
+                    None,
+                    level,
                 )
             except CallerError as error:
                 raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
             writes[key].queue_behind(len(writes) - 1)
-        for key, value in values.items():
-            if self._calls.read_collections.may_flatten(self._name, key, value, writer):
-                await self._refuse_flattening(key, timeout_ms)
         return await self._write_many(writes, timeout_ms)
 
     async def delete_many[KeyT: Key](
@@ -536,8 +537,9 @@ class Bucket[Written = Any, Read = Any]:
         context = got.context
         writer = await codec_for_write(self._calls, self._name, self._codec, time.left_ms(monotonic() * 1000))
         data, content_type = encode_update(writer, value, got, key)
+        operation, level = commands.operation_id(), self._calls.level()
         command = commands.put_command(
-            self._name, key, data, commands.operation_id(), context, None, ttl, content_type, None, False
+            self._name, key, data, operation, context, None, ttl, None, None, False, None, level, content_type
         )
         timeout_ms = time.left_ms(monotonic() * 1000)
         try:
@@ -649,9 +651,7 @@ class Bucket[Written = Any, Read = Any]:
         command = commands.range_command(
             self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor, local
         )
-        page = commands.range_of_reply(await execute_cluster_wide(self._calls, command, self._name), self._codec)
-        self._calls.read_collections.note_all(self._name, page[0])
-        return page
+        return commands.range_of_reply(await execute_cluster_wide(self._calls, command, self._name), self._codec)
 
     def index(self, name: str) -> Index:
         """Return the secondary index `name`. Call its `create` once, and then `query` it."""

@@ -217,7 +217,6 @@ class Map(_TypedKey):
 
     async def all(self) -> dict[str, Any]:
         """All fields with their values, in one read."""
-        self._calls.read_collections.add(self._name)
         return await self._run_command(
             self._build_command("HGETALL", expects=list), partial(_pairs_to_dict, partial(_decode_field, self._codec))
         )
@@ -242,7 +241,6 @@ class Set(_TypedKey):
 
     async def all(self) -> set[str]:
         """Return all members of the set."""
-        self._calls.read_collections.add(self._name)
         return await self._run_command(
             self._build_command("SMEMBERS", expects=list), lambda reply: set(map(key_text, reply))
         )
@@ -323,7 +321,6 @@ class SortedSet(_TypedKey):
         return await self._run_command(self._build_command("ZCARD"), int)
 
     async def _fetch_scores(self, *arguments: bytes) -> dict[str, float]:
-        self._calls.read_collections.add(self._name)
         command = self._build_command("ZRANGE", *arguments, b"WITHSCORES", expects=list)
         return await self._run_command(command, partial(_pairs_to_dict, float))
 

@@ -259,7 +259,6 @@ class Index:
         try:
             after, entries, *_ = reply
             page = [entry_of(key, got, self._codec) for key, got, *_ in entries]
-            self._calls.read_collections.note_all(self._bucket, page)
             return page, after.decode("ascii")
         except TypeError, ValueError, AttributeError:
             raise PeerError("the node's reply to KV.QUERY does not have the form [cursor, [[key, value] …]]") from None
@@ -408,7 +407,6 @@ class Changes:
                 Change(key_text(key), event.decode(), got_of_reply(got, self._codec, key_text(key)))
                 for key, event, got, *_ in unrepeated(rows, repeats)
             ]
-            self._calls.read_collections.note_all(self._bucket, [(one.key, one.got) for one in changes])
             return changes, cursor.decode("ascii"), bool(more)
         except TypeError, ValueError, AttributeError, IndexError:
             raise PeerError(

@@ -37,6 +37,8 @@ class Transaction:
         self._replies_by_key: Replies = {}
         self._clauses_by_key: dict[bytes, tuple[bytes, ...]] = {}
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
+        self._deleted: set[bytes] = set()
+        """The names of the keys that the function has deleted, so that a later put creates them anew."""
         self._writes_called: list[Any] = []
         """The coroutine of each call that writes. One that has not finished still has its frame."""
         self._read_with_lifetimes: set[bytes] = set()
@@ -145,9 +147,11 @@ class Transaction:
             raise CallerError(
                 f"a transaction can use at most {ISOLATED_KEYS_MAX} keys, but this one has {count}; split it"
             )
-        clauses = [(b"IF", name, reply[0]) for name, reply in self._replies_by_key.items()] + list(
-            self._clauses_by_key.values()
-        )
+        clauses: list[tuple[bytes, ...]] = [(b"IF", name, reply[0]) for name, reply in self._replies_by_key.items()]
+        for name, write in self._clauses_by_key.items():
+            if name in self._deleted and write[0] != b"DEL":
+                clauses.append((b"DEL", name))
+            clauses.append(write)
         head = encode(b"KV.TRANSACT", *[part for clause in clauses for part in clause])
         safety = Safety.ONCE if self._clauses_by_key else Safety.READ
         # Route by the smallest key, so that transactions on the same keys go to the same node.
@@ -182,15 +186,10 @@ class TransactionBucket[Written = Any, Read = Any]:
 
     async def get(self, key: Key, codec: Codec | None = None) -> Got[Read]:
         """What the key holds, including this transaction's own writes. Those have no context and no times yet."""
-        got = await self._read(key, codec)
-        self._transaction._calls.read_collections.note(self._name, key, got)
-        return got
-
-    async def _read(self, key: Key, codec: Codec | None) -> Got[Read]:
         transaction, name, codec = self._transaction, commands.name_of(self._name, key), codec or self._codec
         transaction._check_open()
         if write := transaction._clauses_by_key.get(name):
-            return Got("", [[write[2], write[3], 0, 0]] if write[0] == b"PUT" else [], codec, key)
+            return Got("", [[write[2], write[3], 0, 0]] if write[0] != b"DEL" else [], codec, key)
         reply = await transaction._read_stored(self._name, key)
         transaction._check_open()
         return got_of_reply(reply, codec, key)
@@ -203,15 +202,15 @@ class TransactionBucket[Written = Any, Read = Any]:
         content_type: str | None = None,
         codec: Codec | None = None,
     ) -> None:
-        """Replace what the key holds. The arguments are those of `Bucket.put`."""
+        """Replace what the key holds. The arguments are those of `Bucket.put`. If the transaction has read the key,
+        the key keeps its own TTL, unless you pass `ttl`."""
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, codec or self._codec)
-        collections = self._transaction._calls.read_collections
-        if content_type is None and collections.may_flatten(self._name, key, value, writer):
-            collections.refuse_flattening(self._name, key, await self._read(key, None))
         self._transaction._check_open()
-        data, content_type = encode_value(value, content_type, writer)
-        self._transaction._clauses_by_key[name] = (b"PUT", name, data, content_type.encode(), _encode_ttl(ttl))
+        data, stored_type = encode_value(value, content_type, writer)
+        is_implied = content_type is None and commands.must_mark_implied(data, self._transaction._calls.level())
+        verb = b"IMPLIED" if is_implied else b"PUT"
+        self._transaction._clauses_by_key[name] = (verb, name, data, stored_type.encode(), _encode_ttl(ttl))
 
     async def add(self, value: Written, *, ttl: Seconds | None = None, content_type: str | None = None) -> str:
         """Store `value` under a new, random key, and return that key. Each run of the transaction chooses another."""
@@ -224,7 +223,7 @@ class TransactionBucket[Written = Any, Read = Any]:
     ) -> Written:
         """Apply `change` to the key's value, and write and return the result, as `Bucket.update` does.
 
-        Unlike `put`, this keeps the key's own TTL, and the stored fields that the bucket's type lacks.
+        Unlike `put`, this keeps the stored fields that the bucket's type lacks.
         """
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, self._codec)
@@ -252,6 +251,7 @@ class TransactionBucket[Written = Any, Read = Any]:
         name = commands.name_of(self._name, key)
         self._transaction._check_open()
         self._transaction._clauses_by_key[name] = (b"DEL", name)
+        self._transaction._deleted.add(name)
 
 
 def _watched(write: Callable[..., Any]) -> Any:

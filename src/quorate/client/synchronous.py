@@ -209,9 +209,7 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
         reply = self._calls.run(command, self._name, timeout_ms)
         if (transaction := RUNNING_TRANSACTION.get()) is not None and not local:
             reply = finish(transaction._join_read(self._calls, self._name, key, reply))
-        got = got_of_reply(reply, codec or self._codec, key)
-        self._calls.read_collections.note(self._name, key, got)
-        return got
+        return got_of_reply(reply, codec or self._codec, key)
 
     def put(
         self,
@@ -229,7 +227,8 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
         if_present: bool = False,
         if_context: Context | None = None,
     ) -> str:
-        """Store `value` under `key`, and return its context. With a `context`, replace only the values seen then."""
+        """Store `value` under `key`, and return its context. With a `context`, replace only the values seen then, and
+        keep their TTL."""
         codec = codec or self._codec
         writer = None if codec is None else finish(codec_for_write(self._calls, self._name, codec, timeout_ms))
         command = commands.put_command(
@@ -244,9 +243,8 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
             writer,
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
+            self._calls.level(),
         )
-        if content_type is None and self._calls.read_collections.may_flatten(self._name, key, value, writer):
-            finish(self._inner._refuse_flattening(key, timeout_ms))
         return self._write(command, key, codec, timeout_ms)
 
     def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:

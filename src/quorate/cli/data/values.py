@@ -16,7 +16,9 @@ from typing import IO, Any
 
 import click
 
-from quorate.base.errors import CallerError, ConditionNotMet, QuorateError, WrongType
+from quorate.base.byte_scans import is_object_or_array
+from quorate.base.errors import CallerError, ConditionNotMet, QuorateError
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import canonical_name, check_tag, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.plain_text import printable, quote_operands
@@ -26,18 +28,12 @@ from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_message
+from quorate.client.wire.ring_reply import level_of_reply
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
-_COLLECTION_BY_REDIS_TYPE = {
-    b"hash": "hash",
-    b"list": "list",
-    b"set": "set",
-    b"zset": "sorted-set",
-    b"stream": "stream",
-}
 
 key_arguments = stack_decorators(click.argument("bucket"), click.argument("key", required=False, metavar="KEY"))
 w_option = click.option(
@@ -95,7 +91,10 @@ def put_command(
 
     It replaces the current value. With --context, it replaces only the values that the context covers, and keeps newer
     ones as siblings. An empty --context adds a sibling. If the condition of --if-absent or --if-context is not met,
-    nothing is written, and the exit code is 7. In a conflicts=none bucket, --context is such a condition.
+    nothing is written, and the exit code is 7. In a conflicts=none bucket, --context is such a condition, and an empty
+    one means --if-absent.
+
+    With --context or --if-context, the key keeps its TTL, unless you give --ttl.
 
     To replace a hash, set or other collection with JSON, give --type.
     """
@@ -110,23 +109,14 @@ def put_command(
         raise click.UsageError("give either a VALUE or --file")
     body = _read_value(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
     name, condition = _canonical_key_name(bucket, key), "ABSENT" if if_absent else if_context
-    may_be_collection = content_type is None and body.lstrip()[:1] in (b"{", b"[")
+    may_be_collection = content_type is None and is_object_or_array(body)
     content_type = JSON_TYPE if content_type == "json" else content_type or _guess_content_type(body, source)
     options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
-        if may_be_collection and (kind := _collection_type_of(link, name)):
-            raise WrongType(
-                f"nothing was written: {bucket}/{key} holds a {kind}, which this would turn into a plain value. To "
-                f"keep its type, add --type application/vnd.quorate.{kind}+json. To replace it, add --type json"
-            )
+        if may_be_collection and level_of_reply(link.command("KV.RING")) >= LEVEL_0_18:
+            options.append("IMPLIED")
         reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
     _print_context(reply, bucket, key, as_json)
-
-
-def _collection_type_of(link: Link, name: bytes) -> str | None:
-    with contextlib.suppress(QuorateError):  # A put can succeed where a read fails.
-        return _COLLECTION_BY_REDIS_TYPE.get(link.command("TYPE", name))
-    return None
 
 
 @click.command(

@@ -12,7 +12,6 @@ import msgspec
 
 from quorate.base.errors import PeerError
 from quorate.client.index_checks import IndexChecks
-from quorate.client.read_collections import ReadCollections
 from quorate.client.wire.protocol import Command, Reply, Safety
 
 _CLUSTER_TIMEOUT_MIN_MS = 5_000
@@ -25,8 +24,10 @@ class Calls(Protocol):
     timeout_ms: float
     indexed_fields: dict[bytes, tuple[float, list[str]]]
     """The cache of `indexed_writes`: for each bucket, when its indexed fields were fetched, and those fields."""
-    read_collections: ReadCollections
     index_checks: IndexChecks
+
+    def level(self) -> int:
+        """Return the cluster's feature level, or 0 if its nodes do not report it."""
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
         """Run `command` on the best node, with retries, and return its reply.

@@ -37,7 +37,6 @@ from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.policy.window import CLOSED, Place
-from quorate.client.read_collections import ReadCollections
 from quorate.client.running_transaction import refuse_write_in_transaction
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import (
@@ -446,7 +445,6 @@ class AsyncCalls:
         self._given_timeout_ms = timeout_ms
         self.timeout_ms = timeout_ms or float(REQUEST_TIMEOUT_DEFAULT_MS)
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
-        self.read_collections = ReadCollections()
         self.index_checks = IndexChecks()
         self._seeds = seeds
         self._password = password
@@ -505,6 +503,9 @@ class AsyncCalls:
         if command.safety is not Safety.READ:
             refuse_write_in_transaction()
         return session.execute(command, bucket, total_ms)
+
+    def level(self) -> int:
+        return self._session.router.level
 
     def apart(self) -> AsyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""

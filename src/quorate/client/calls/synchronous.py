@@ -36,7 +36,6 @@ from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.policy.window import CLOSED, ByteWindow, Place
-from quorate.client.read_collections import ReadCollections
 from quorate.client.running_transaction import refuse_write_in_transaction
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import LARGE_BYTES, AttemptFailure, Command, FailureKind, Reply, Safety
@@ -244,7 +243,6 @@ class SyncCalls:
         self._given_timeout_ms = timeout_ms
         self.timeout_ms = timeout_ms or float(REQUEST_TIMEOUT_DEFAULT_MS)
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
-        self.read_collections = ReadCollections()
         self.index_checks = IndexChecks()
         self._seeds = seeds
         self._password = password
@@ -270,6 +268,9 @@ class SyncCalls:
     async def close(self) -> None:
         """Close all connections. Calls in progress on other threads run until they finish or time out."""
         self._own_session().close()
+
+    def level(self) -> int:
+        return self._session.router.level
 
     def apart(self) -> SyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""

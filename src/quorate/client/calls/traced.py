@@ -35,7 +35,7 @@ class TracedCalls:
         self._with_keys = with_keys
         self.timeout_ms = calls.timeout_ms
         self.indexed_fields = calls.indexed_fields
-        self.read_collections = calls.read_collections
+        self.level = calls.level
         self.index_checks = calls.index_checks
         self.start, self.close, self.sleep, self.apart = calls.start, calls.close, calls.sleep, calls.apart
 

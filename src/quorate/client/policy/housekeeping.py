@@ -19,7 +19,13 @@ from quorate.base.reply_codes import ReplyCode
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import read_command, ring_command, ring_of_reply
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
-from quorate.client.wire.ring_reply import Placement, databases_of_reply, groups_of_reply, reports_slow_disk
+from quorate.client.wire.ring_reply import (
+    Placement,
+    databases_of_reply,
+    groups_of_reply,
+    level_of_reply,
+    reports_slow_disk,
+)
 
 _REFRESH_INTERVAL_MIN_MS: Final = 500
 """The shortest interval between two requests for the ring, however many failures suggest that it has changed."""
@@ -82,6 +88,7 @@ def learn_ring[NodeT: Node](
         except (PeerError, CallerError) as error:
             failures.append((node.address, AttemptFailure(FailureKind.UNAVAILABLE, str(error))))
             continue
+        router.level = max(router.level, level_of_reply(reply))
         if reports_slow_disk(reply):
             router.note_slow_disks()
         to_close[:] = departed + [other for other in to_close if other is not node]

@@ -240,6 +240,8 @@ class Router[NodeT: Node]:
         """The members by client address. The mapping is replaced, never mutated, so that threads can read it."""
         self.ring_wanted = False
         """True if a failure suggests that the ring has changed, and should be fetched again."""
+        self.level = 0
+        """The cluster's feature level, or 0 if its nodes do not report it."""
         self.ring_questions = 0
         """The number of ring polls so far. It is used to start each poll at a different node."""
         self.gateway: NodeT | None = None
@@ -261,6 +263,7 @@ class Router[NodeT: Node]:
     def unconnected_copy(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
         router = Router(self.make_node, self.regions.wanted, self._allowed_addresses)
+        router.level = self.level
         view = self._tables
         if view is not None:
             router.set_buckets(self._placements_by_bucket)

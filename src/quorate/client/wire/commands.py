@@ -17,7 +17,9 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.byte_scans import is_object_or_array
 from quorate.base.errors import CallerError, PeerError
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import canonical_name, check_bucket_name, check_key, check_tag, slot_of_name, split_name
 from quorate.base.limits import (
     CONTEXT_TOKEN_BYTES_MAX,
@@ -57,6 +59,7 @@ _LIFETIMES_OPTION: Final = b"$9\r\nLIFETIMES\r\n"
 _UNORDERED: Final = b"UNORDERED"
 """The option that lets a node run a connection's requests in any order. That is safe, because they come from
 independent calls."""
+_IMPLIED_OPTION: Final = b"$7\r\nIMPLIED\r\n"
 _STRICT_OPTION: Final = b"$6\r\nSTRICT\r\n"
 _GET_TEMPLATE: Final = b"*%d\r\n$6\r\nKV.GET\r\n$%d\r\n%b\r\n%b"
 
@@ -129,6 +132,7 @@ def ttl_of_update(got: Got, ttl: Any, keep_ttl: object) -> Any:
     """Return the `ttl` of the put that replaces `got`, which `get_for_update_command` has read.
 
     A key lives as long as its last sibling. If that follows the bucket's TTL, the put restarts it, unless `keep_ttl`.
+    Nodes apply the same rule to a put without a TTL, but those of Quorate 0.17 do not.
     """
     if not got or (ttl is not None and not keep_ttl):
         return ttl
@@ -151,28 +155,60 @@ def put_command(
     codec: Codec | None,
     strict: bool,
     condition: bytes | None = None,
+    level: int = 0,
+    implied_type: str = "",
 ) -> Command:
-    """Build a KV.PUT command. `condition` comes from `condition_of`."""
+    """Build a KV.PUT command. `condition` comes from `condition_of`, and `level` is the cluster's feature level.
+
+    `content_type` is the one that the user has chosen. `implied_type` is that of a `value` that is already encoded.
+    """
     name = name_of(bucket, key)
     if value.__class__ is bytes and codec is None and content_type is None:
-        data, content_type = value, ""
+        data, stored_type = value, implied_type
     else:
-        data, content_type = encode_value(value, content_type, codec)
-    if len(data) > LARGE_BYTES:
-        empty = put_command(bucket, key, b"", operation, context, w, ttl, content_type or None, None, strict, condition)
-        is_immutable = codec is None and isinstance(value, bytes | str)
-        return LargeWrite(
-            empty, name, partial(_encode_put_value, value, codec), len(data), None if is_immutable else [data]
-        )
-    if context is not None and not content_type and w is None and ttl is None and not strict and condition is None:
+        data, stored_type = encode_value(value, content_type, codec)
+    is_implied = content_type is None and bool(stored_type) and must_mark_implied(data, level)
+    # An empty content type that the caller has chosen matters only where the put might replace a collection.
+    sent_type = stored_type if stored_type or (content_type is not None and is_object_or_array(data)) else None
+    if len(data) <= LARGE_BYTES:
+        return _encode_put(name, data, operation, context, w, ttl, sent_type, is_implied, strict, condition)
+    empty = _encode_put(name, b"", operation, context, w, ttl, sent_type, is_implied, strict, condition)
+    is_immutable = codec is None and isinstance(value, bytes | str)
+    return LargeWrite(
+        empty, name, partial(_encode_put_value, value, codec), len(data), None if is_immutable else [data]
+    )
+
+
+def must_mark_implied(data: bytes, level: int) -> bool:
+    """True if nodes must learn that the caller has not chosen the content type of `data`. They then refuse to replace a
+    collection with it. Below `LEVEL_0_18`, some nodes may not know the mark."""
+    return level >= LEVEL_0_18 and is_object_or_array(data)
+
+
+def _encode_put(
+    name: bytes,
+    data: bytes,
+    operation: int,
+    context: object,
+    w: object,
+    ttl: object,
+    content_type: str | None,
+    is_implied: bool,
+    strict: bool,
+    condition: bytes | None,
+) -> Command:
+    if context is not None and content_type is None and w is None and ttl is None and not strict and condition is None:
         token = _encode_context(context)
         head = _PUT_WITH_CONTEXT_TEMPLATE % (len(name), name, len(data), data, operation, len(token), token)
         return Command("KV.PUT", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, list, True)
     count = 7
     options = b""
-    if content_type:
+    if content_type is not None:
         options = option(b"TYPE", content_type.encode())
         count += 2
+    if is_implied:
+        options += _IMPLIED_OPTION
+        count += 1
     if context is not None or w is not None:
         options += _encode_write_options(context, w)
         count += 2 * ((context is not None) + (w is not None))

@@ -30,6 +30,8 @@ class RingReply(StagedRing, frozen=True):
     database_pins: dict[str, Partition] = {}
     """The partitions of the Redis databases that are stored apart from database 0."""
     has_slow_disk: bool = False
+    level: int = 0
+    """The cluster's feature level; 0 if the node does not report it."""
 
 
 def groups_of_reply(reply: bytes) -> dict[frozenset[int], tuple[int, ...]]:
@@ -39,6 +41,10 @@ def groups_of_reply(reply: bytes) -> dict[frozenset[int], tuple[int, ...]]:
 
 def reports_slow_disk(reply: bytes) -> bool:
     return msgspec.json.decode(reply, type=RingReply).has_slow_disk
+
+
+def level_of_reply(reply: bytes) -> int:
+    return msgspec.json.decode(reply, type=RingReply).level
 
 
 def databases_of_reply(reply: bytes, n: int) -> dict[bytes, Placement]:
