@@ -7,6 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from quorate.interface.store import ExpiryRequest
+from quorate.values.elements import changes
+from quorate.values.requests import PutRequest
 from tests.support.project.source_tree import ROOT, TESTING_PACKAGE, source_files
 
 
@@ -18,11 +21,14 @@ def test_modules_import_only_from_lower_layers() -> None:
 
 def test_protocol_front_ends_leave_all_writes_to_the_data_layer() -> None:
     """What a command writes is decided in `data/`, so that it is the same for every protocol."""
+    # Each banned name must exist. After a rename, its ban would match nothing.
+    assert hasattr(changes, "DELETE") and "changes" in PutRequest.__struct_fields__
     for file in source_files("src/quorate/api"):
         for node in ast.walk(file.tree()):
             name = getattr(node, "name" if isinstance(node, ast.alias) else "attr", None)
-            assert name not in ("Change", "DELETE"), file.path
-            assert not (isinstance(node, ast.Call) and ast.unparse(node.func) == "LifetimeRequest"), file.path
+            assert name not in (changes.Change.__name__, "DELETE"), file.path
+            called = ast.unparse(node.func).rpartition(".")[2] if isinstance(node, ast.Call) else None
+            assert called != ExpiryRequest.__name__, file.path
             assert not (isinstance(node, ast.keyword) and node.arg == "changes"), file.path
 
 

@@ -38,6 +38,11 @@ def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWA
     return change(session, key, expiry_ms, conditions)
 
 
+def overwrite_step(key: Key, expiry_ms: int) -> ExpiryRequest:
+    """Return the step that sets the expiry of a key which the same MULTI has overwritten (`overwrites`)."""
+    return ExpiryRequest(key[0], key[1], expiry_ms)
+
+
 async def change(session: Session, key: Key, expiry_ms: int, conditions: int = ALWAYS) -> bool:
     """Set the key's expiry, and return whether a TTL was set or removed."""
     result = await session.change_expiry(ExpiryRequest(*key, expiry_ms, conditions=conditions))
