@@ -10,6 +10,7 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.metadata.redis_settings import POLICIES
 from tests.oracle.replies import Error
 from tests.oracle.sides import QuorateSide
+from tests.support.protocols.command_examples import other_redis_writes
 
 REDIS = "redis-server-8"
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs(REDIS)]
@@ -28,24 +29,33 @@ KEYS = {
 WRITES = """
 SET @new v; SETNX @new v; SETEX @new 99 v; PSETEX @new 99000 v; MSET @new v; MSETNX @new v; GETSET @s longer; GETDEL @s
 GETEX @s EX 99; APPEND @s v; SETRANGE @s 5 v; INCR @new; DECR @new; INCRBY @new 2; DECRBY @new 2; INCRBYFLOAT @new 2
-SETBIT @s 99 1; BITFIELD @s SET u8 99 1; BITOP NOT @new @s; DEL @s; UNLINK @s; DELEX @s IFEQ 9; COPY @s @new
+SETBIT @s 99 1; BITFIELD @s SET u8 99 1; DELEX @s IFEQ 9; COPY @s @new
 RENAME @s @new; RENAME @h @new; RENAMENX @s @new; MOVE @s 1; SORT @l STORE @new; EXPIRE @s 99; PEXPIRE @h 99000
-EXPIREAT @s 9999999999; PEXPIREAT @s 9999999999000; PERSIST @s; PFADD @new a; PFMERGE @new @p
+EXPIREAT @s 9999999999; PEXPIREAT @s 9999999999000; PFADD @new a
 HSET @h n v; HMSET @h n v; HSETNX @h n v; HINCRBY @h n 1; HINCRBYFLOAT @h n 1; HDEL @h f; HGETDEL @h FIELDS 1 f
 HEXPIRE @h 99 FIELDS 1 f; HPEXPIRE @h 99000 FIELDS 1 f; HEXPIREAT @h 9999999999 FIELDS 1 f; HPERSIST @h FIELDS 1 f
 HPEXPIREAT @h 9999999999000 FIELDS 1 f; HGETEX @h EX 99 FIELDS 1 f; HSETEX @h FIELDS 1 n v
-SADD @e c; SREM @e a; SPOP @e; SMOVE @e @new a; SUNIONSTORE @new @e; SINTERSTORE @new @e; SDIFFSTORE @new @e
-ZADD @z 3 c; ZINCRBY @z 1 c; ZREM @z a; ZPOPMIN @z; ZPOPMAX @z; BZPOPMIN @z 1; BZPOPMAX @z 1; ZMPOP 1 @z MIN
+SADD @e c; ZADD @z 3 c; ZINCRBY @z 1 c; BZPOPMIN @z 1; BZPOPMAX @z 1
 BZMPOP 1 1 @z MIN; ZREMRANGEBYRANK @z 0 0; ZREMRANGEBYSCORE @z 1 1; ZREMRANGEBYLEX @z - +; ZRANGESTORE @new @z 0 -1
-ZUNIONSTORE @new 1 @z; ZINTERSTORE @new 1 @z; ZDIFFSTORE @new 1 @z; GEOADD @g 2 2 b; GEORADIUS @g 1 1 9 km STORE @new
+GEOADD @g 2 2 b; GEORADIUS @g 1 1 9 km STORE @new
 GEORADIUSBYMEMBER @g a 9 km STORE @new; GEOSEARCHSTORE @new @g FROMMEMBER a BYRADIUS 9 km
-LPUSH @l v; RPUSH @l v; LPUSHX @l v; RPUSHX @l v; LINSERT @l BEFORE 2 v; LSET @l 0 longer; LPOP @l; RPOP @l; LREM @l 1 2
-LTRIM @l 0 1; BLPOP @l 1; BRPOP @l 1; LMPOP 1 @l LEFT; BLMPOP 1 1 @l LEFT; LMOVE @l @new LEFT LEFT; RPOPLPUSH @l @new
+LPUSH @l v; RPUSH @l v; LPUSHX @l v; RPUSHX @l v; LINSERT @l BEFORE 2 v; LSET @l 0 longer; LREM @l 1 2
+LTRIM @l 0 1; BLPOP @l 1; BRPOP @l 1; BLMPOP 1 1 @l LEFT
 BLMOVE @l @new LEFT LEFT 1; BRPOPLPUSH @l @new 1
 XADD @x * f v; XDEL @x 1; XTRIM @x MAXLEN 1; XACK @x g 1; XREADGROUP GROUP g d STREAMS @x >; XCLAIM @x g other 0 1
 XAUTOCLAIM @x g other 0 0; XSETID @x 9; XGROUP CREATE @x new 0; XGROUP DESTROY @x g; XGROUP SETID @x g 2
 """
-LINES = re.split("; |\n", WRITES.strip())
+IN_KEYS = {f"${key[1:]}": key for key in KEYS} | {
+    "$set": "@e",
+    "$hll": "@p",
+    "$geo": "@g",
+    "$n": "@s",
+    "$to": "@new",
+    "m": "a",
+}
+"""What the keys and members of a declaration's example stand for."""
+_LISTED = re.split("; |\n", WRITES.strip())
+LINES = _LISTED + other_redis_writes(_LISTED, IN_KEYS)
 ONLY_REDIS_REFUSES = {"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH", "XGROUP", "XSETID"}
 """Workers need these to drain a full queue."""
 CALL = "return redis.call(unpack(ARGV))"

@@ -13,6 +13,7 @@ from tests.oracle.episodes import as_cli_arguments
 from tests.oracle.known import CONDITIONAL_LINES, REDIS_8, SUPPORTED_LINES
 from tests.oracle.replies import TypedReply
 from tests.oracle.sides import QuorateSide, RedisProcess, Side
+from tests.support.protocols.command_examples import SET_UP, other_redis_writes
 
 REDIS = "redis-server-8"
 pytestmark = [pytest.mark.foreign, pytest.mark.extended, pytest.mark.needs(REDIS)]
@@ -81,7 +82,7 @@ SET s 1; SETEX s 900 2; PERSIST s; PSETEX s 900000 3; GETEX s PERSIST; GETEX s E
 DECR s; DECRBY s 2; INCRBYFLOAT s 0.5; APPEND s 0; SETRANGE s 1 x; EXPIRE s 900; PEXPIRE s 800000
 EXPIREAT s 4000000000; PEXPIREAT s 4000000001000; COPY s s2; RENAME s2 s3; RENAMENX s3 s4; GETDEL s4; SETNX s2 a
 DELEX s2 IFEQ a; MSET s2 a s3 b; MSETNX s4 a s5 b; DEL s2 s3; UNLINK s4; EXPIRE s5 0
-SETBIT b 9 1; BITFIELD b SET u8 0 7; BITFIELD b INCRBY u8 0 1; BITOP NOT b2 b; PFADD p a; PFMERGE p2 p
+SETBIT b 9 1; BITFIELD b SET u8 0 7; BITFIELD b INCRBY u8 0 1; PFADD p a
 HSET h PAIRS; HMSET h a 1 b 2; HSETNX h c 3; HINCRBY h a 1; HINCRBYFLOAT h a 0.5; HEXPIRE h 900 FIELDS 1 a
 HPERSIST h FIELDS 1 a; HPEXPIRE h 900000 FIELDS 1 a; HEXPIREAT h 4000000000 FIELDS 1 b; HPEXPIREAT h 1 FIELDS 1 b
 HGETEX h EX 900 FIELDS 1 c; HSETEX h EX 900 FIELDS 1 d 4; HGETDEL h FIELDS 1 d; COPY h h2; HDEL h a c MEMBERS
@@ -101,14 +102,18 @@ XADD x 1-1 a 1; XADD x 1-2 a 1; XADD x MAXLEN 2 1-3 a 1; XGROUP CREATE x G 0; XR
 XCLAIM x G bob 0 1-2; XAUTOCLAIM x G eve 0 0; XACK x G 1-2; XGROUP CREATECONSUMER x G joe; XGROUP DELCONSUMER x G joe
 XGROUP SETID x G 0; XGROUP DESTROY x G; XDEL x 1-2; XTRIM x MAXLEN 0; XSETID x 5-5; FLUSHDB; SET s 1; FLUSHALL
 """
-"""Each write command of Redis, in a state in which it changes something. MEMBERS and PAIRS fill a collection."""
+"""Write commands of Redis, each in a state in which it changes something. MEMBERS and PAIRS fill a collection.
+The other writes run their examples."""
 
 
 def scenario_commands(size: int) -> list[list[bytes]]:
     members = " ".join(map(str, range(size)))
     pairs = " ".join(f"{number} {number}" for number in range(size))
     text = WRITE_SCENARIO.strip().replace("\n", ";").replace("MEMBERS", members).replace("PAIRS", pairs)
-    return [line.encode().split() for line in text.split(";")]
+    lines = text.split(";")
+    delete, *fill = SET_UP
+    examples = [line for example in other_redis_writes(lines) for line in (*fill, example, delete)]
+    return [line.encode().split() for line in examples + lines]
 
 
 def test_the_keyspace_event_scenario_covers_every_write_command() -> None:

@@ -18,17 +18,25 @@ from tests.support.clusters.paged_cluster import cluster_of
 from tests.support.clusters.table_cluster import TABLE, TableCluster, index, item
 from tests.support.processes.cluster import EVENT_TIMEOUT_S
 from tests.support.protocols.cluster_client import ClusterClient, server_of
-from tests.support.protocols.command_examples import ONE_PUT, OTHERS_WITH_NUMBERS, PROGRAMS, WITH_NUMBERS, library
+from tests.support.protocols.command_examples import (
+    ONE_PUT,
+    OTHERS_WITH_NUMBERS,
+    PROGRAMS,
+    WITH_NUMBERS,
+    example_lines,
+    library,
+)
 from tests.support.scenarios.extreme_numbers import EXTREMES, LARGE, LARGEST, ending_quickly, variants
 
-DATA_LINES = ONE_PUT + PROGRAMS + WITH_NUMBERS
+DATA_LINES = list(dict.fromkeys(ONE_PUT + PROGRAMS + WITH_NUMBERS + example_lines(lambda command: command.run)))
+OTHER_LINES = OTHERS_WITH_NUMBERS + example_lines(lambda command: not command.run)
 WITHOUT_NUMBERS = (
-    "GETDEL HGET HMGET HEXISTS HSTRLEN SISMEMBER SMISMEMBER SUNION SDIFF ZSCORE ZMSCORE ZRANK ZREVRANK ZLEXCOUNT "
-    "GEOPOS GEOHASH GEODIST OBJECT KEYS FLUSHDB FLUSHALL SENTINEL AUTH QUIT PING ECHO READONLY MULTI WATCH SCRIPT "
-    "FUNCTION SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE PUBLISH SPUBLISH PUBSUB INFO POST "
-    "HOST: KV.INDEX KV.FEED KV.STALENESS KV.REPAIR KV.LEVEL KV.SECRET KV.COMPACT KV.DROP KV.RELAY KV.PLAN KV.COMMIT "
-    "KV.FORCE KV.USER KV.BACKUP CLUSTER ACL BGSAVE"
+    "HMGET SMISMEMBER SUNION SDIFF ZMSCORE ZLEXCOUNT GEODIST KEYS FLUSHDB FLUSHALL SENTINEL AUTH QUIT PING ECHO "
+    "READONLY MULTI WATCH SCRIPT FUNCTION SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE "
+    "PUBLISH SPUBLISH PUBSUB INFO POST HOST: KV.INDEX KV.FEED KV.STALENESS KV.REPAIR KV.LEVEL KV.SECRET KV.COMPACT "
+    "KV.DROP KV.RELAY KV.PLAN KV.COMMIT KV.FORCE KV.USER KV.BACKUP CLUSTER ACL BGSAVE"
 )
+"""Commands that need no `example`, because they take no number."""
 FILL = {
     "s": "APPEND @ #",
     "n": "INCR @",
@@ -101,14 +109,14 @@ class Keys:
 
 def test_every_command_has_an_example_or_takes_no_number():
     exempt = {name.decode() for name, one in ALL_COMMANDS.items() if one.arguments_max <= 1 + one.on_one_key}
-    known = {line.split()[0] for line in DATA_LINES + OTHERS_WITH_NUMBERS} | set(WITHOUT_NUMBERS.split())
+    known = {line.split()[0] for line in DATA_LINES + OTHER_LINES} | set(WITHOUT_NUMBERS.split())
     assert {name.decode() for name in ALL_COMMANDS} - exempt - known == set()
 
 
 @pytest.mark.extended
 def test_each_command_ends_quickly_with_the_largest_integers():
     keys = Keys("none", "small")
-    for line in DATA_LINES + OTHERS_WITH_NUMBERS:
+    for line in DATA_LINES + OTHER_LINES:
         for variant in variants(line, LARGEST, ()):
             keys.check("{}", variant)
 
@@ -127,7 +135,7 @@ def test_each_command_ends_quickly_with_the_largest_integers():
 )
 def test_each_command_ends_quickly_with_any_extreme_numbers(conflicts, form, size):
     keys = Keys(conflicts, size)
-    for line in DATA_LINES + (OTHERS_WITH_NUMBERS if form == "{}" else []):
+    for line in DATA_LINES + (OTHER_LINES if form == "{}" else []):
         for variant in variants(line):
             keys.check(form, variant)
 

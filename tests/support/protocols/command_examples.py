@@ -13,27 +13,37 @@ SET_UP = lines_of(
 )
 EXAMPLES = {name.decode(): one.traits["example"] for name, one in ALL_COMMANDS.items() if one.traits.get("example")}
 """The arguments that each declaration gives as its example, with `$` before each key."""
-_SENT_AS_ONE_PUT = lines_of(
-    "SET; SETNX; GETSET; SETEX; PSETEX; MSET; INCR; DECR; INCRBY; DECRBY; INCRBYFLOAT; HSET; HMSET; HSETNX; HDEL; "
-    "HINCRBY; HINCRBYFLOAT; SADD; SREM; ZADD; ZINCRBY; ZREM; GEOADD; PFADD; EXPIRE; PEXPIRE; EXPIREAT; PEXPIREAT; "
-    "PERSIST; GETEX; DEL; UNLINK"
-)
 
 
-def _line_of(name):
-    return f"{name} {EXAMPLES[name].replace('$', '')}"
+def example_lines(is_wanted, renamed=None):
+    """Return the examples of the wanted commands, with the words in `renamed` replaced. A command without arguments is
+    its own example."""
+    return [
+        " ".join([name.decode(), *[(renamed or {}).get(word, word.removeprefix("$")) for word in words.split()]])
+        for name, command in ALL_COMMANDS.items()
+        if (words := command.traits.get("example", "")) or command.arguments_max == 1
+        if is_wanted(command)
+    ]
 
 
-def _is_program(name):
-    command = ALL_COMMANDS[name.encode()]
-    is_lone_read = "write" not in command.flags and command.script is None and EXAMPLES[name].count("$") == 1
-    return command.in_sequence is not None and not is_lone_read and name not in _SENT_AS_ONE_PUT
+def other_redis_writes(lines, renamed=None):
+    """Return the examples of Redis's writes to keys that `lines` lack."""
+    listed = {line.split()[0].lower() for line in lines}
+    return example_lines(lambda one: one.writes_keys and one.group != "kv" and one.name not in listed, renamed)
 
 
-ONE_PUT = [_line_of(name) for name in _SENT_AS_ONE_PUT]
-PROGRAMS = [_line_of(name) for name in EXAMPLES if _is_program(name)] + lines_of(
-    "MSET s 1 n 2; DEL s h; UNLINK s h; SET s w KEEPTTL; SET s w IFEQ v"
-)
+def _is_one_put(command):
+    return bool(command.traits.get("is_one_put", "order" in command.traits))
+
+
+def _is_program(command):
+    keys = command.traits.get("example", "").count("$")
+    is_lone_read = "write" not in command.flags and command.script is None and keys == 1
+    return command.in_sequence is not None and not is_lone_read and not _is_one_put(command)
+
+
+ONE_PUT = example_lines(_is_one_put)
+PROGRAMS = example_lines(_is_program) + lines_of("MSET s 1 n 2; DEL s h; UNLINK s h; SET s w KEEPTTL; SET s w IFEQ v")
 WITH_NUMBERS = lines_of(
     "GETRANGE s 0 -1; SUBSTR s 0 -1; LCS s s IDX MINMATCHLEN 1; SET s 1 EX 9; SET s w PX 9; SET s w EXAT 9; "
     "SET s w PXAT 9; GETEX s PX 9; GETEX s EXAT 9; GETEX s PXAT 9; GETBIT s 1; BITCOUNT s 0 -1; BITCOUNT s 0 -1 BIT; "
@@ -60,7 +70,7 @@ WITH_NUMBERS = lines_of(
     "RESTORE to 0 v ABSTTL FREQ 1; MEMORY USAGE h SAMPLES 1; EVAL_RO return 1 s; EVALSHA_RO a 1 s; FCALL_RO up 1 s; "
     "SCAN 0 COUNT 1; SCAN 0 MATCH nothing* COUNT 1 TYPE set"
 )
-"""Numeric arguments of data commands that `ONE_PUT` and `PROGRAMS` lack."""
+"""Numeric arguments of data commands that their examples lack."""
 OTHERS_WITH_NUMBERS = lines_of(
     "KV.GET s R 1 TIMEOUT 99; KV.GET s STAGED 1; KV.PUT s v TTL 9 W 1 TIMEOUT 99@1:1001 OP a; KV.PUT s v PXAT 9; "
     "KV.DEL s W 1 TIMEOUT 99; KV.TRANSACT PUT s v text 9; KV.TRANSACT PUT s v text @9; KV.KEYS b LIMIT 1 CURSOR 1; "

@@ -15,9 +15,11 @@ from typing import Any
 import aiohttp
 import pytest
 from hiredis import ReplyError
+from tools.reference.redis_commands import needs_consensus
 
 from quorate.api.http.routes import ROUTES
 from quorate.api.http_server import HttpServer
+from quorate.api.resp.command import Command
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.base.options import NodeOptions
 from quorate.data.tables import limits
@@ -25,6 +27,7 @@ from quorate.data.types import algebra
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.support.clusters.table_cluster import TABLE, TableCluster, index, item, values
 from tests.support.protocols.cluster_client import ClusterClient, server_of
+from tests.support.protocols.command_examples import example_lines
 from tests.support.protocols.fake_store import FakeScheduler
 
 SMALL, MEMBERS_PER_KEY = 10, 10
@@ -39,19 +42,19 @@ KV.CHANGES b LIMIT 3; KV.CHANGES b CURSOR now; KV.INDEX LIST b
 GET b:k00005; MGET b:k00005 b:absent; STRLEN b:k00005; GETRANGE b:k00005 0 1; SUBSTR b:k00005 0 1; DIGEST b:k00005
 LCS b:k00005 b:k00006; GETBIT b:k00005 1; BITCOUNT b:k00005; BITPOS b:k00005 1; BITFIELD_RO b:k00005 GET u8 0
 DUMP b:k00005; KV.GETPART b:few; PFCOUNT b:absent
-HGET b:h m00005; HMGET b:h m00005 absent; HLEN b:h; HEXISTS b:h m00005; HSTRLEN b:h m00005; HRANDFIELD b:h
+HMGET b:h m00005 absent; HLEN b:h; HRANDFIELD b:h
 HRANDFIELD b:h 3 WITHVALUES; HRANDFIELD b:h -3; HSCAN b:h 0 COUNT 5; HSCAN b:h 0 MATCH m00005* COUNT 5
 HGETALL b:absent; HKEYS b:absent; HVALS b:absent
-SCARD b:s; SISMEMBER b:s m00005; SMISMEMBER b:s m00005 absent; SRANDMEMBER b:s; SRANDMEMBER b:s 3; SRANDMEMBER b:s -3
+SCARD b:s; SMISMEMBER b:s m00005 absent; SRANDMEMBER b:s; SRANDMEMBER b:s 3; SRANDMEMBER b:s -3
 SSCAN b:s 0 COUNT 5; SMEMBERS b:few; SUNION b:few b:absent; SINTER b:s b:few; SINTER b:s b:absent; SDIFF b:few b:s
 SDIFF b:absent b:s; SINTERCARD 2 b:s b:few; SINTERCARD 2 b:s b:s LIMIT 3; SINTERCARD 1 b:s
-ZSCORE b:z m00005; ZMSCORE b:z m00005 absent; ZCARD b:z; ZRANK b:z m00050; ZREVRANK b:z m00005; ZRANDMEMBER b:z 3
+ZMSCORE b:z m00005 absent; ZCARD b:z; ZRANK b:z m00050; ZRANDMEMBER b:z 3
 ZRANDMEMBER b:z -3 WITHSCORES; ZSCAN b:z 0 COUNT 5; ZRANGE b:z -3 -1; ZRANGE b:z 0 2 REV; ZREVRANGE b:z 0 2
 ZRANGE b:z +inf -inf BYSCORE REV LIMIT 50 3; ZRANGEBYSCORE b:z 5 +inf LIMIT 0 3; ZREVRANGEBYSCORE b:z +inf 5 LIMIT 0 3
 ZRANGEBYLEX b:lex [m00005 + LIMIT 0 3; ZREVRANGEBYLEX b:lex + - LIMIT 0 3; ZCOUNT b:z 5 +inf; ZLEXCOUNT b:lex [m00005 +
 ZUNION 2 b:few b:absent; ZINTER 2 b:z b:few WITHSCORES; ZDIFF 2 b:few b:z; ZINTERCARD 2 b:z b:few
 ZINTERCARD 2 b:z b:s LIMIT 3
-GEOPOS b:g m00005; GEOHASH b:g m00005; GEODIST b:g m00005 m00006; GEOSEARCH b:g FROMMEMBER m00005 BYRADIUS 8 km
+GEODIST b:g m00005 m00006; GEOSEARCH b:g FROMMEMBER m00005 BYRADIUS 8 km
 GEOSEARCH b:g FROMLONLAT 0 0 BYBOX 9000 9000 km COUNT 3 ANY; GEORADIUS_RO b:g 0 0 8 km
 GEORADIUSBYMEMBER_RO b:g m00005 8 km
 TTL b:h; PTTL b:s; EXPIRETIME b:z; PEXPIRETIME b:h; EXISTS b:h b:s b:z; TOUCH b:h; TYPE b:z; OBJECT ENCODING b:h
@@ -67,6 +70,19 @@ XLEN b:x; XRANGE b:x 5 + COUNT 3; XREVRANGE b:x + - COUNT 3; XREAD COUNT 3 STREA
 XPENDING b:x g; XPENDING b:x g - + 3; XPENDING b:x g - + 3 last; XINFO STREAM b:x; XINFO STREAM b:x FULL COUNT 3
 XINFO GROUPS b:x; XINFO CONSUMERS b:x g; WATCH b:h; EVAL_RO return(redis.call('HLEN',KEYS[1])) 1 b:h
 """
+IN_DATA_SET = {
+    **dict.fromkeys(("$s", "$n"), "b:k00005"),
+    **dict.fromkeys(("$to", "$hll"), "b:absent"),
+    **dict.fromkeys(("f", "m"), "m00005"),
+    "$h": "b:h",
+    "$set": "b:s",
+    "$z": "b:z",
+    "$geo": "b:g",
+    "$l": "b:l",
+    "$x": "b:x",
+}
+"""What the keys and members of a declaration's example stand for. If the example returns a whole collection, list a
+cheap form above."""
 UNCHECKED = {
     "dbsize": "counts the keys",
     "kv.snapshot": "returns the whole bucket",
@@ -117,6 +133,21 @@ REQUESTS: list[tuple[str, dict[str, Any]]] = [
 
 def split_commands(text: str) -> list[str]:
     return [line.strip() for line in text.strip().replace("\n", ";").split(";")]
+
+
+def reads_of(conflicts: str) -> list[str]:
+    """Return the reads for a kind of bucket: those listed above, and the example of each other read command."""
+    always = split_commands(ANY_BUCKET_READS)
+    with_consensus = split_commands(CONFLICTS_NONE_READS) if conflicts == "none" else []
+    names = {line.split()[0].lower() for line in always} | set(UNCHECKED)
+    names_with_consensus = {line.split()[0].lower() for line in with_consensus}
+
+    def is_missing(command: Command) -> bool:
+        if "readonly" not in command.flags or command.name in names:
+            return False
+        return not needs_consensus(command) or (conflicts == "none" and command.name not in names_with_consensus)
+
+    return always + with_consensus + example_lines(is_missing, IN_DATA_SET)
 
 
 class DataSet:
@@ -221,9 +252,7 @@ def pair() -> list[DataSet]:
 
 
 def test_the_cost_tests_cover_every_read_command() -> None:
-    checked = {
-        line.split()[0].lower() for line in split_commands(ANY_BUCKET_READS) + split_commands(CONFLICTS_NONE_READS)
-    }
+    checked = {line.split()[0].lower() for line in reads_of("none")}
     assert {one.name for one in ALL_COMMANDS.values() if "readonly" in one.flags} - checked == set(UNCHECKED)
     assert {one.name for one in ROUTES if one.method == "GET" and "/v1/buckets/" in one.path} == set(PATHS)
 
@@ -234,12 +263,12 @@ def check_commands(pair: list[DataSet], commands: list[str]) -> None:
 
 @pytest.mark.extended
 def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
-    check_commands(pair, split_commands(ANY_BUCKET_READS) + split_commands(CONFLICTS_NONE_READS))
+    check_commands(pair, reads_of("none"))
 
 
 @pytest.mark.extended
 def test_redis_reads_in_an_always_writable_bucket_do_not_slow_down_with_unrelated_data() -> None:
-    check_commands([DataSet("siblings", keys) for keys in (SMALL, 10 * SMALL)], split_commands(ANY_BUCKET_READS))
+    check_commands([DataSet("siblings", keys) for keys in (SMALL, 10 * SMALL)], reads_of("siblings"))
 
 
 def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[DataSet]) -> None:

@@ -45,8 +45,9 @@ class Traits(TypedDict, total=False):
     """The optional keyword arguments of a declaration."""
 
     example: str
-    """Valid arguments, with `$` before each key, such as "$h f 2". A command that writes keys needs one. Tests compare
-    its keys with the declared ones, and run it on those of `tests/support/protocols/command_examples.py`."""
+    """Valid arguments, with `$` before each key, such as "$h f 2". Tests run it on the keys of
+    `tests/support/protocols/command_examples.py`, to check the command's keys, rights, route, cost and events, and
+    repeat it with extreme numbers. A write's example should change something. Name the bucket `b`, if any."""
 
     # Keys.
     find_keys: Callable[[list[bytes]], list[bytes]]

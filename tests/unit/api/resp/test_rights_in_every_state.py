@@ -16,6 +16,7 @@ from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import ExpiryRequest, KeysRequest
 from quorate.values.requests import PutRequest
+from tests.support.protocols.command_examples import EXAMPLES, SET_UP, example_lines
 from tests.support.protocols.resp_session import Session, command
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, user
 from tests.support.scenarios.isolated_sessions import CONFLICTS_NONE, Client, Clients, as_text
@@ -38,7 +39,15 @@ COMMANDS_ON_BUCKETS: list[Words] = [
     ("KEYS", "payroll:*"),
     ("SCAN", 0, "MATCH", "payroll:*"),
 ]
-FORBIDDEN_COMMANDS: list[Words] = [*key_commands("payroll"), *COMMANDS_ON_BUCKETS, *sorted(OPERATOR_COMMANDS)]
+OPEN_TO_EVERY_USER = (
+    "ACL ASKING AUTH CLUSTER COMMAND DBSIZE DISCARD ECHO EXEC FLUSHALL FLUSHDB HELLO HTTP INFO KV.BUCKETS KV.CLUSTER "
+    "KV.MAINPORT KV.RING KV.SIZES LASTSAVE MULTI PING PUBSUB PUNSUBSCRIBE QUIT RANDOMKEY READONLY READWRITE "
+    "RESET ROLE SCRIPT SELECT SENTINEL SUNSUBSCRIBE TIME UNSUBSCRIBE UNWATCH WAIT WAITAOF"
+)
+"""The commands that need no right. This list is written by hand, so that no declaration alone can open a command."""
+_LISTED: list[Words] = [*key_commands("payroll"), *COMMANDS_ON_BUCKETS, *sorted(OPERATOR_COMMANDS)]
+_KNOWN = {words[0].lower() for words in _LISTED} | set(OPEN_TO_EVERY_USER.lower().split())
+FORBIDDEN_COMMANDS = _LISTED + [tuple(line.split()) for line in example_lines(lambda one: one.name not in _KNOWN)]
 USERS = {"shop": SHOP_USER, "anna": user(admin=True)}
 AS_SHOP, AS_ANNA = ("AUTH", "shop", PASSWORD), ("AUTH", "anna", PASSWORD)
 CALL_SCRIPT = "return redis.call(unpack(ARGV))"
@@ -107,6 +116,7 @@ SENDER_BY_STATE: dict[str, Callable[[Session, Words], Any]] = {
 def test_the_list_of_forbidden_commands_includes_every_command_that_needs_a_right() -> None:
     guarded = {entry.name for entry in ALL_COMMANDS.values() if entry.traits.get("need") is not Need.NOTHING}
     assert guarded == {words[0].lower() for words in FORBIDDEN_COMMANDS}
+    assert {entry.name for entry in ALL_COMMANDS.values()} - guarded == set(OPEN_TO_EVERY_USER.lower().split())
 
 
 @pytest.mark.extended
@@ -140,45 +150,46 @@ def logged_in_client(clients: Clients, name: str = "shop") -> Client:
     return client
 
 
-SETUP_BY_COPY_COMMAND = {
-    "COPY FROM TO": "SET FROM a",
-    "SORT FROM STORE TO": "SADD FROM 1",
-    "GEORADIUS FROM 0 0 1 km STORE TO": "GEOADD FROM 0 0 a",
-    "GEORADIUSBYMEMBER FROM a 1 km STOREDIST TO": "GEOADD FROM 0 0 a",
-    "GEOSEARCHSTORE TO FROM frommember a BYRADIUS 1 km": "GEOADD FROM 0 0 a",
-    "BITOP OR TO FROM": "SET FROM a",
-    "PFMERGE TO FROM": "PFADD FROM a",
-    "ZRANGESTORE TO FROM 0 -1": "ZADD FROM 1 a",
-    **dict.fromkeys([f"S{name}STORE TO FROM" for name in ("INTER", "UNION", "DIFF")], "SADD FROM a"),
-    **dict.fromkeys([f"Z{name}STORE TO 1 FROM" for name in ("INTER", "UNION", "DIFF")], "ZADD FROM 1 a"),
-}
-SETUP_BY_MOVE_COMMAND = {
-    **dict.fromkeys(("RENAME FROM TO", "RENAMENX FROM TO"), "SET FROM a"),
-    **dict.fromkeys(("LMOVE FROM TO LEFT LEFT", "RPOPLPUSH FROM TO"), "RPUSH FROM a"),
-    "SMOVE FROM TO a": "SADD FROM a",
-}
-"""Maps a command to the command that fills its source key."""
+COPIES_AND_MOVES = [
+    f"{name} {words}"
+    for name, words in [*EXAMPLES.items(), ("GEORADIUSBYMEMBER", "$geo m 1 km STOREDIST $to")]
+    if "write" in ALL_COMMANDS[name.encode()].flags and "$to" in words.split() and words.count("$") == 2
+]
+"""The writes whose example has one source key, and the target `$to`."""
 
 
-@pytest.mark.parametrize("text", [*SETUP_BY_COPY_COMMAND, *SETUP_BY_MOVE_COMMAND])
+def test_every_command_with_sources_has_an_example_with_a_source_and_a_target() -> None:
+    with_sources = {entry.name for entry in ALL_COMMANDS.values() if "sources" in entry.traits}
+    assert with_sources <= {text.split()[0].lower() for text in COPIES_AND_MOVES}
+
+
+@pytest.mark.parametrize("text", COPIES_AND_MOVES)
 def test_a_source_key_needs_the_read_right_and_a_target_key_the_write_right(text: str) -> None:
-    assert {one.split()[0].lower() for one in SETUP_BY_COPY_COMMAND} == {
-        entry.name for entry in ALL_COMMANDS.values() if "sources" in entry.traits
-    }
+    """The source needs the write right too if the command changes it. The test observes whether it does."""
+    [key] = [word[1:] for word in text.split() if word[0] == "$" and word != "$to"]
     clients = Clients()
     clients.servers[1].logins.renew(USERS)
     admin, shop = clients.client(), logged_in_client(clients)
-    for source in ("carts", "catalog", "payroll"):
-        admin.call(*{**SETUP_BY_COPY_COMMAND, **SETUP_BY_MOVE_COMMAND}[text].replace("FROM", f"{source}:from").split())
+    for name, first, *rest in map(str.split, SET_UP):
+        for source in ("carts", "catalog", "payroll", "probe") if first == key and name != "DEL" else ():
+            admin.call(name, f"{source}:from", *rest)
+
+    def words_for(source: str, target: str) -> list[str]:
+        return text.replace("$to", f"{target}:to").replace(f"${key}", f"{source}:from").split()
 
     def run(source: str, target: str) -> bool:
-        reply = shop.call(*text.replace("FROM", f"{source}:from").replace(" TO", f" {target}:to").split())
+        reply = shop.call(*words_for(source, target))
         done = admin.call("DEL", f"{target}:to") == 1
         assert done != str(reply).startswith("NOPERM")
         return done
 
+    before = admin.call("DUMP", "probe:from")
+    admin.call(*words_for("probe", "probe"))
+    only_reads_source = admin.call("DUMP", "probe:from") == before
+    assert only_reads_source == ("sources" in ALL_COMMANDS[text.split(maxsplit=1)[0].encode()].traits)
+
     assert not run("payroll", "carts") and not run("carts", "catalog")
-    assert run("catalog", "carts") == (text in SETUP_BY_COPY_COMMAND)
+    assert run("catalog", "carts") == only_reads_source
     assert admin.call("EXISTS", "catalog:from") == 1
     assert run("carts", "carts")
 

@@ -50,6 +50,16 @@ def test_every_write_command_has_an_example():
     assert writes - {line.split()[0] for line in ONE_PUT + PROGRAMS} == {"GETDEL", "RESTORE", "KV.PUTPART"}
 
 
+def test_the_frequent_writes_are_declared_as_one_put():
+    """`ONE_PUT` follows the declarations. A command that lost the trait would still work, but cost more."""
+    frequent = (
+        "SET SETNX GETSET SETEX PSETEX MSET INCR DECR INCRBY DECRBY INCRBYFLOAT HSET HMSET HSETNX HDEL HINCRBY "
+        "HINCRBYFLOAT SADD SREM ZADD ZINCRBY ZREM GEOADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT PERSIST GETEX "
+        "DEL UNLINK"
+    )
+    assert set(frequent.split()) <= {line.split()[0] for line in ONE_PUT}
+
+
 @pytest.mark.extended
 def test_a_command_is_one_program_at_the_leader_unless_it_is_alone_and_one_put(client):
     for line in ONE_PUT + PROGRAMS:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from quorate.api.resp.commands import ALL_COMMANDS
+from quorate.data.rights import Need
+from tests.support.protocols.command_examples import example_lines
 from tests.support.protocols.resp_session import Session
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, user
 
@@ -54,7 +56,12 @@ OPERATOR_COMMANDS = {
     ("KV.USERS",),
     ("KV.UNDO", "carts"),
 }
-"""Commands that an application user may not run."""
+"""Commands that an application user may not run: these, and the example of each other command for admins."""
+OPERATOR_COMMANDS |= {
+    tuple(line.split())
+    for line in example_lines(lambda one: one.traits.get("need") in (Need.ADMIN, Need.ACTION))
+    if line.split()[0] not in {words[0] for words in OPERATOR_COMMANDS}
+}
 
 
 def session_of(name: str = "shop") -> Session:

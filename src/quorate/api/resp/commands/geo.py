@@ -197,8 +197,8 @@ COMMANDS = [
         is_one_put=True,
         example="$geo 2 2 n",
     ),
-    on_key("geopos", geopos, 2, USUAL_ARGUMENTS_MAX, "The positions of members", READ, _GROUP),
-    on_key("geohash", geohash, 2, USUAL_ARGUMENTS_MAX, "The geohashes of members", READ, _GROUP),
+    on_key("geopos", geopos, 2, USUAL_ARGUMENTS_MAX, "The positions of members", READ, _GROUP, example="$geo m"),
+    on_key("geohash", geohash, 2, USUAL_ARGUMENTS_MAX, "The geohashes of members", READ, _GROUP, example="$geo m"),
     on_key("geodist", geodist, 4, USUAL_ARGUMENTS_MAX, "The distance between two members", READ, _GROUP),
     on_key("geosearch", geosearch, 7, USUAL_ARGUMENTS_MAX, "Members within a circle or box", READ, _GROUP),
     on_keys(

@@ -108,7 +108,17 @@ COMMANDS = [
     ),
     on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
     on_key("scard", count_command(SET), 2, 2, "How many members a set has", READ, _GROUP),
-    on_key("sismember", contains_command(SET), 3, 3, "Whether a set has a member", READ, _GROUP, is_short=True),
+    on_key(
+        "sismember",
+        contains_command(SET),
+        3,
+        3,
+        "Whether a set has a member",
+        READ,
+        _GROUP,
+        is_short=True,
+        example="$set m",
+    ),
     on_key("smismember", smismember, 3, _ANY_COUNT, "Which of these members a set has", READ, _GROUP),
     on_key("srandmember", random_member_command(SET), 2, _ANY_COUNT, "Random members of a set", READ, _GROUP),
     on_key(
