@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from quorate.base.admission.presence import ALWAYS_PRESENT, Presence
-from quorate.base.admission.turns import Turn
 from quorate.interface.local_reads import Reader
 
 
@@ -44,9 +43,6 @@ class Settings(Struct, frozen=True, kw_only=True):
     """Returns True once the running script has used up its time."""
     announces: bool = True
     """False if the session publishes no keyspace events, because other sessions have recorded its writes."""
-
-    turn: Turn | None = None
-    """Set if a multi-put must get its timestamp after those of earlier commands that are still running."""
 
     # Reads.
     local_reader: Reader | None = None

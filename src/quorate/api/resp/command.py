@@ -63,8 +63,8 @@ class Command:
         """
         self.joined: Command | None = None
         """A variant that can run in one batch with its neighbours on an always-writable key, or None."""
-        self.in_turn: Command | None = None
-        """A variant that can overwrite several always-writable keys alongside its neighbours, or None."""
+        self.merged: Command | None = None
+        """A variant that can overwrite several always-writable keys in one step with its neighbours, or None."""
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max

@@ -9,7 +9,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutPassed
 from quorate.api.resp.ordering.tickets import argument_bytes_of, ticket_for
 from quorate.api.resp.rights import is_known_allowed
-from quorate.api.resp.traffic.pipeline import ALL_KEYS, IN_SEQUENCE, IN_TURN, JOINED, NO_KEYS, PendingReply, Ticket
+from quorate.api.resp.traffic.pipeline import ALL_KEYS, IN_SEQUENCE, JOINED, MERGED, NO_KEYS, PendingReply, Ticket
 from quorate.base import limits
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError, Overloaded
@@ -64,8 +64,8 @@ def _start_alone(connection: RespConnection, key: bytes, command: Command, argum
 def _run_in_order(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
     ticket = ticket_for(connection, command, arguments)
     variant = command.in_sequence if ticket.kind == IN_SEQUENCE else command.joined if ticket.kind == JOINED else None
-    if ticket.kind == IN_TURN:
-        variant = command.in_turn
+    if ticket.kind == MERGED:
+        variant = command.merged
     run_with_ticket(connection, variant or command, arguments, ticket)
 
 

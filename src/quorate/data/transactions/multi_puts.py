@@ -45,10 +45,6 @@ async def overwrite(session: Session, writes: Sequence[PutRequest]) -> list[bool
         require(session.account, Need.WRITE, bucket)
     versions = await _read_versions(session, keys)
     multi_puts = session.database.store.multi_puts
-    turn = session.settings.turn
-    if turn is not None:
-        await steps.Wait(turn.wait)
-        turn.end()
     shared_time = multi_puts.begin(keys, [context.time for context, _ in versions])
 
     async def put(place: int) -> bool:

@@ -4,19 +4,22 @@ They start together, and enter a queue of their connection. Consecutive ones run
 has been answered, so all may take effect at one instant. If the batch is refused, each runs alone, and so succeeds or
 fails as it would without a pipeline. Increments need no batch, because their sum is one write.
 
-Rejected: sending the commands side by side. A retry or another coordinator could reorder them.
+MSETs of several keys have a queue of their own. A batch of them is one multi-put, with each key's last value.
+
+Rejected: sending the commands side by side, even with timestamps in their order. A retry, another coordinator or a
+second round could reorder them.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, ClientCall, count_lookups, until_served
+from quorate.api.resp.call import Call, ClientCall, count_lookups, started, until_served
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.one_key import access_of, combined_access, run_on_one_key
@@ -28,11 +31,14 @@ from quorate.base.failure import Failure
 from quorate.data.keys import Key
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Operation
+from quorate.data.transactions import overwrites
 from quorate.data.transactions.one_key import Access
 from quorate.data.types import counters
 
 _COMMANDS_MAX: Final = 1_024
 _SUM_MAX: Final = 2**62
+_SEVERAL_KEYS: Final[Key] = (b"", b"")
+"""The placeholder key of MSETs. No bucket has an empty name."""
 _BYTES_MAX: Final = limits.MIB
 """A batch ends after the command with which the client's unsent replies have grown by this much."""
 
@@ -48,6 +54,8 @@ class JoinedCommand(NamedTuple):
     reply: Callable[[Any], None]
     amount: int = 0
     """What the command adds to its counter, or 0 if it is no valid increment."""
+    writes: Sequence[overwrites.Step] = ()
+    """The puts of an MSET of several keys."""
 
 
 def joined_handler(command: Command) -> Handler:
@@ -67,6 +75,21 @@ def joined_handler(command: Command) -> Handler:
         alone = partial(until_served, call, run, arguments)
         amount = _amount_of(command, arguments)
         join(JoinedCommand(call, key, access, partial(run_in_batch, arguments), alone, call.reply, amount))
+
+    return handler
+
+
+def merged_handler(command: Command) -> Handler:
+    run = command.run
+    assert run is not None, "it is a data command"
+
+    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
+        call = ClientCall(connection)
+        call.command = arguments
+        writes = command.traits["overwrite_steps"](call, arguments)
+        in_batch = partial(started, run, arguments=arguments)
+        alone = partial(until_served, call, run, arguments)
+        join(JoinedCommand(call, _SEVERAL_KEYS, Access.OVERWRITE, in_batch, alone, call.reply, writes=writes))
 
     return handler
 
@@ -113,7 +136,7 @@ async def _run_queue(connection: RespConnection, lane: Key | None) -> None:
             refused_count = max(0, refused_count - 1)
             results = [await outcome_of(batch[0].call, batch[0].run_alone())]
         else:
-            results = await (_add_together(batch) if _may_add_together(batch) else _run_together(batch))
+            results = await _run_batch(batch)
             refused_count = 0 if results else len(batch)
         for result in results:
             queue[0].call.announce_writes()
@@ -129,6 +152,22 @@ def _leading_batch(queue: deque[JoinedCommand]) -> list[JoinedCommand]:
             break
         batch.append(command)
     return batch
+
+
+def _run_batch(batch: list[JoinedCommand]) -> Operation[list[Any]]:
+    if batch[0].key == _SEVERAL_KEYS:
+        return _overwrite_together(batch)
+    return _add_together(batch) if _may_add_together(batch) else _run_together(batch)
+
+
+async def _overwrite_together(batch: list[JoinedCommand]) -> list[Any]:
+    """Send the MSETs as one multi-put. Returns their results, or none if nothing was done."""
+    call = batch[0].call.fork()
+    commands = [overwrites.Overwrite(command.call.command, command.writes) for command in batch]
+    outcome = await outcome_of(call, until_served(call, overwrites.run, commands))
+    if isinstance(outcome, Failure):
+        return [outcome] * len(batch) if outcome.kind == "unknown" else []
+    return [replies.OK] * len(batch)
 
 
 def _may_add_together(batch: list[JoinedCommand]) -> bool:

@@ -6,15 +6,12 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, ClientCall, DataCommand, counted_reply, execute, refusal_inside, started
-from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.call import Call, counted_reply, execute, refusal_inside
 from quorate.base import limits
-from quorate.base.admission.turns import Turn
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
 from quorate.data import slices
 from quorate.data.keys import Key
-from quorate.data.run_command import failure_of, run_command
+from quorate.data.run_command import failure_of
 from quorate.data.session import Operation
 from quorate.data.transactions import multi_puts, overwrites
 from quorate.dynamo.ring.buckets import needs_consensus_message
@@ -35,21 +32,6 @@ def refusal_for(key: Key) -> bytes:
     cause = needs_consensus_message(key[0], "transactions that edit several keys, or mix reads and writes, need")
     advice = "If the commands need not be atomic, send them without MULTI, as with pipeline(transaction=False)"
     return replies.error("EXECABORT", f"Transaction discarded because {cause}. {advice}")
-
-
-def run_in_turn(run: DataCommand, connection: RespConnection, arguments: list[bytes]) -> None:
-    """Start a pipelined MSET while earlier ones on its keys are still running. It is never run again after a failure,
-    because it would then overwrite later ones."""
-    call = ClientCall(connection)
-    call.command = arguments
-    turn = connection.pipeline.last_turn = Turn(connection.pipeline.last_turn, call.database.scheduler)
-    call.adjust(turn=turn)
-
-    def reply(result: bytes | Failure) -> None:
-        turn.end()
-        call.reply(result)
-
-    run_command(call, started(run, call, arguments), reply)
 
 
 async def run_overwrites(call: Call, commands: list[list[bytes]]) -> list[bytes]:
