@@ -66,12 +66,12 @@ def comparable(replies: list[Any], tag: str) -> str:
     return repr(replies).replace(tag, "")
 
 
-def survey(cluster: SlowSyncs, node: int, forms: list[str]) -> list[str]:
+def survey(cluster: SlowSyncs, node: int, forms: list[str], prefix: str = "{%s}") -> list[str]:
     """Return the forms whose pipelines do not share their syncs. Each is compared with single commands."""
     unshared = []
     client = cluster.client(node)
     for number, form in enumerate(forms):
-        together, apart = f"{{p{number}}}", f"{{q{number}}}"
+        together, apart = prefix % f"p{number}", prefix % f"q{number}"
         used = "; ".join(line for line in SET_UP if any(word in form.split() for word in line.split() if "$" in word))
         for tag in (together, apart) if used else ():
             client.pipeline(*commands_of(used, tag, 1))
@@ -102,13 +102,31 @@ UNSHARED_WITHOUT_CONSENSUS = {
     *[form for form in WRITES if "STORE" in form],
 }
 """These commands use several keys, so each waits for the one before it."""
+UNSHARED_UNDER_ONE_TAG = [
+    "SET $s% 1; GET $s%",
+    "HSET $h% f 1; EXPIRE $h% 100",
+    "MULTI; INCR $n%; EXPIRE $n% 100; EXEC; GET $n%",
+    "MULTI; SET $s% 1; PUBLISH news %; EXEC",
+]
+"""These use a new always-writable key in each round. Under one tag, that key waits for the one before it."""
 
 
 @pytest.mark.extended
 @pytest.mark.every_case
 @pytest.mark.parametrize(("conflicts", "node"), [("siblings", 1), ("siblings", 2), ("lww", 3)])
 def test_simple_writes_share_their_syncs_in_an_always_writable_bucket(conflicts: str, node: int) -> None:
-    assert set(survey(SlowSyncs(conflicts), node, WRITES + MIXES)) <= UNSHARED_WITHOUT_CONSENSUS
+    cluster = SlowSyncs(conflicts)
+    assert set(survey(cluster, node, WRITES + MIXES)) <= {*UNSHARED_WITHOUT_CONSENSUS, *UNSHARED_UNDER_ONE_TAG}
+    assert survey(cluster, node, UNSHARED_UNDER_ONE_TAG, prefix="%s-") == []
+
+
+@pytest.mark.parametrize("form", ["SET $s% 1", "SETEX $s% 100 1; SET $latest %", "MSET $s % $to %"])
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_the_sets_of_one_tag_share_their_syncs_at_every_node(conflicts: str, form: str) -> None:
+    cluster = SlowSyncs(conflicts, 4)
+    for node in cluster.nodes:
+        syncs, replies = cluster.pipeline(node, commands_of(form, "{t}", 60))
+        assert syncs <= SYNCS_MAX and set(replies) == {b"OK"}
 
 
 @pytest.mark.every_case

@@ -102,24 +102,25 @@ def _has_bucket_prefix(name: bytes) -> bool:
     return end >= 0 and is_bucket_name(name[begin:end])
 
 
-def slot_of_name(name: bytes) -> int:
-    """The Redis Cluster slot of a name, 0…16383.
-
-    Only the text between the first `{` and the next `}` counts, if there is any.
-    """
+def hashed_part(name: bytes) -> bytes:
+    """The part of a name that chooses its slot: any text between the first `{` and the next `}`, or else all of it."""
     if _OPENING_BRACE in name:
         opening = name.find(b"{")
         closing = name.find(b"}", opening + 1)
         if closing > opening + 1:
-            return _crc16(name[opening + 1 : closing], 0) & _SLOT_MASK
-    return _crc16(name, 0) & _SLOT_MASK
+            return name[opening + 1 : closing]
+    return name
+
+
+def slot_of_name(name: bytes) -> int:
+    """The Redis Cluster slot of a name, 0…16383."""
+    return _crc16(hashed_part(name), 0) & _SLOT_MASK
 
 
 def slot_of_tag(bucket: bytes, prefix: bytes) -> int | None:
     """The slot of all keys of a bucket that begin with `prefix`. None if `prefix` has no `{tag}`, so slots vary."""
     name = canonical_name(bucket, prefix)
-    opening = name.find(b"{")
-    return slot_of_name(name) if opening >= 0 and name.find(b"}", opening + 1) > opening + 1 else None
+    return slot_of_name(name) if hashed_part(name) != name else None
 
 
 def check_tag(bucket: bytes, prefix: bytes) -> int:

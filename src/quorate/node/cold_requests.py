@@ -1,8 +1,8 @@
 """Holds back clients' requests and peers' messages until the rows that they will read are in memory.
 
 This module runs before the router and before every handler, and only while the disk is slow (`storage.cold_reads`). To
-the protocols, the wait looks like a slow network. Requests and messages for one key keep their order, while those for
-other keys may overtake them.
+the protocols, the wait looks like a slow network. Requests and messages for one key keep their order, as do the puts
+of a run (`node.available.put_runs`). Others may overtake them.
 
 A request discovers some of the rows that it needs only while it runs: the pages of a large collection, and the further
 keys of a transaction. The request then waits for them and runs again (`replica.pages.cold_pages`,
@@ -147,7 +147,8 @@ class ColdRequests(Component):
                 rows += self._cold_hint_rows(key, placement.all_replicas)
             return rows
 
-        return [key], find
+        place = request.place if type(request) is PutRequest else None
+        return [key] if place is None else [key, place.run], find
 
     def _cold_hint_rows(self, key: bytes, replicas: Sequence[int]) -> list[Row]:
         return self._cold_reads.cold([(Space.HINTS, hint_key(replica, key)) for replica in replicas])

@@ -21,6 +21,7 @@ from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, PeerRequest
 from quorate.values.batch_steps import BatchStep
 from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, adds_data, are_well_formed
+from quorate.values.put_runs import RunPlace
 from quorate.values.step_types import CommitAll, CommitLarge, RunBatch, Step
 
 AGE_MAX_MS: Final = 1 << 40
@@ -95,6 +96,8 @@ class PutRequest(PlainPutRequest, frozen=True):
     the request's own TTL applies."""
     spares_collection: bool = False
     """True if the put is refused while the key holds a collection (`values.plain.flattening`)."""
+    place: RunPlace | None = None
+    """Set if the put must take effect after others that are still running. It is forwarded only at `LEVEL_0_18`."""
 
 
 def may_grow(request: PutRequest) -> bool:

@@ -65,6 +65,8 @@ class Command:
         """A variant that can run in one batch with its neighbours on an always-writable key, or None."""
         self.merged: Command | None = None
         """A variant that can overwrite several always-writable keys in one step with its neighbours, or None."""
+        self.in_run: Command | None = None
+        """A variant that can start with its neighbours on other always-writable keys of its tag, or None."""
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max

@@ -7,13 +7,24 @@ from quorate.api.resp.bucket_refusals import may_write_internal_key
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutPassed
-from quorate.api.resp.ordering.tickets import argument_bytes_of, ticket_for
+from quorate.api.resp.ordering.tickets import argument_bytes_of, expects_neighbours, ticket_for
 from quorate.api.resp.rights import is_known_allowed
-from quorate.api.resp.traffic.pipeline import ALL_KEYS, IN_SEQUENCE, JOINED, MERGED, NO_KEYS, PendingReply, Ticket
+from quorate.api.resp.traffic.pipeline import (
+    ALL_KEYS,
+    IN_READ_RUN,
+    IN_SEQUENCE,
+    IN_SET_RUN,
+    JOINED,
+    MERGED,
+    NO_KEYS,
+    PendingReply,
+    Ticket,
+)
 from quorate.base import limits
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure
+from quorate.base.keyspace import hashed_part
 
 
 def run(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
@@ -27,8 +38,19 @@ def run(connection: RespConnection, command: Command, arguments: list[bytes]) ->
         start(connection, command, arguments)
     elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS or (command.is_pop and pipeline.pending):
         _run_in_order(connection, command, arguments)
-    elif command.on_one_key and pipeline.key_order.free(key := connection.state.canonical_name_of(arguments[1])):
-        _start_alone(connection, key, command, arguments)
+    elif command.on_one_key:
+        _run_on_one_key(connection, command, arguments)
+    else:
+        _run_in_order(connection, command, arguments)
+
+
+def _run_on_one_key(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    pipeline = connection.pipeline
+    name = connection.state.canonical_name_of(arguments[1])
+    lane = hashed_part(name)
+    tagged = b"" if len(lane) == len(name) else name
+    if pipeline.key_order.free(lane) and not (tagged and expects_neighbours(connection)):
+        _start_alone(connection, lane, tagged, command, arguments)
     else:
         _run_in_order(connection, command, arguments)
 
@@ -46,27 +68,41 @@ def _run_ordered(connection: RespConnection, command: Command, arguments: list[b
     elif connection.flow.parser.has_more or not pipeline.key_order.is_idle() or pipeline.sequence.refusal is not None:
         _run_in_order(connection, command, arguments)
     elif command.on_one_key and len(arguments) <= limits.PIPELINE_REQUEST_ARGUMENTS:
-        _start_alone(connection, ALL_KEYS, command, arguments)
+        _start_alone(connection, ALL_KEYS, b"", command, arguments)
     else:
         _run_in_order(connection, command, arguments)
 
 
-def _start_alone(connection: RespConnection, key: bytes, command: Command, arguments: list[bytes]) -> None:
-    """Start a command whose key no other command is using, so that it needs no `Ticket`."""
+def _start_alone(
+    connection: RespConnection, lane: bytes, tagged: bytes, command: Command, arguments: list[bytes]
+) -> None:
+    """Start a command whose lane no other command is using, so that it needs no `Ticket`."""
     start(connection, command, arguments)
     pending = connection.pipeline.pending[-1]
     if pending.body is None:
-        pending.key = key
+        pending.key = lane
+        pending.tagged = tagged
         pending.kind = command.kind
-        connection.pipeline.key_order.alone[key] = pending
+        connection.pipeline.key_order.alone[lane] = pending
 
 
 def _run_in_order(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
     ticket = ticket_for(connection, command, arguments)
-    variant = command.in_sequence if ticket.kind == IN_SEQUENCE else command.joined if ticket.kind == JOINED else None
-    if ticket.kind == MERGED:
-        variant = command.merged
-    run_with_ticket(connection, variant or command, arguments, ticket)
+    run_with_ticket(connection, _variant_for(command, ticket.kind) or command, arguments, ticket)
+
+
+def _variant_for(command: Command, kind: int) -> Command | None:
+    if kind == IN_SEQUENCE:
+        return command.in_sequence
+    if kind == JOINED:
+        return command.joined
+    if kind == MERGED:
+        return command.merged
+    return command.in_run if _is_in_run(kind) else None
+
+
+def _is_in_run(kind: int) -> bool:
+    return kind in (IN_SET_RUN, IN_READ_RUN)
 
 
 def run_with_ticket(connection: RespConnection, command: Command, arguments: list[bytes], ticket: Ticket) -> None:
@@ -123,9 +159,12 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
     ticket.held_bytes += size
     pipeline.held_bytes += size
     place = ticket.place = connection.pending_reply()
-    pipeline.in_flight -= 1  # A waiting command has no request in flight.
+    # A waiting command has no request in flight. Those of a run still count, because all of them start at once.
+    reserved = int(_is_in_run(ticket.kind))
+    pipeline.in_flight += reserved - 1
 
     def start_late() -> None:
+        pipeline.in_flight -= reserved
         now_ms = clock.monotonic_ms()
         connection.presence.gave_up_by(now_ms)  # Refresh the verdict for `start`.
         pipeline.waited_ms = int(now_ms - arrived_ms)

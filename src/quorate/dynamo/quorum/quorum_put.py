@@ -60,6 +60,12 @@ class QuorumPut:
         record = NewRecord(put.bucket, put.placement, put.key, made.body, made.previous_digest)
         record.flags = flags
         self._operations.new_put(put, record, plan, made.result, None).start(made.marker, found.digest)
+        if self._must_stay_ahead(put):
+            self._batches.close()
+
+    def _must_stay_ahead(self, put: Put) -> bool:
+        """True if no later put may reach the replicas before this one."""
+        return False
 
 
 def limit_size(old: Record | None, body: bytes) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from quorate.base.failure import Failure
+from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.quorum_put import QuorumPut
@@ -14,6 +15,7 @@ from quorate.dynamo.store.records import PreviousRecord
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.view import NodeView
 from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.requests.admission import request_of
 
 
 class NodeQuorumPut(QuorumPut):
@@ -36,6 +38,9 @@ class NodeQuorumPut(QuorumPut):
                     message = f"this bucket has w=each, and {region} cannot be reached"
                     return self.load.count_failed_put(self.peers.failure("unavailable", message, list(replicas)))
         return plan
+
+    def _must_stay_ahead(self, put: Put) -> bool:
+        return request_of(put).place is not None
 
     def _reconnecting_failure(self, placement: Placement, w: int) -> Failure | None:
         """Refuse a put that would have to wait for replicas to reconnect, while its outcome is still "not done"."""

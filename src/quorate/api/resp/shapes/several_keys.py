@@ -30,7 +30,10 @@ REPLIES_TOO_LARGE: Final = (
 def refusal_for(key: Key) -> bytes:
     """Return the reply to the EXEC of a batch that would need a transaction on this always-writable key."""
     cause = needs_consensus_message(key[0], "transactions that edit several keys, or mix reads and writes, need")
-    advice = "If the commands need not be atomic, send them without MULTI, as with pipeline(transaction=False)"
+    advice = (
+        "Without MULTI, as with pipeline(transaction=False), the commands run, but are not atomic: other clients can "
+        "see a part of them. They then keep their order only on keys with the same {tag}"
+    )
     return replies.error("EXECABORT", f"Transaction discarded because {cause}. {advice}")
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_batches import GetBatches
 from quorate.dynamo.quorum.jobs import Get, Put
@@ -39,6 +40,7 @@ from quorate.node.available.plain.rewrites import (
     holds_elements,
     refuse_new_sibling,
 )
+from quorate.node.available.put_runs import PutRuns
 from quorate.node.available.quorum_put import NodeQuorumPut
 from quorate.node.available.retries import repeat_reads, repeats
 from quorate.node.available.retries.forwarded import (
@@ -56,6 +58,7 @@ from quorate.node.common.requests.rules import rules_for_put
 from quorate.values.pages.selections import LongSelection
 from quorate.values.plain.flattening import flattening_failure
 from quorate.values.plain.operations import has_seen_operation
+from quorate.values.put_runs import OUT_OF_ORDER, RunPlace
 from quorate.values.requests import PutRequest
 
 
@@ -67,6 +70,7 @@ class PlainPath(Path):
         super().__init__(operations, admission)
         self._requeuer: Final = requeuer
         self._combined: Final = CombinedWrites(self.node)
+        self._runs: Final = PutRuns(self.node)
         self._paged_puts: Final = PagedPuts(self.node.storage)
         self._get_batches: Final = GetBatches(operations)
         self.quorum: Final = NodeQuorumPut(operations, self.node.view)
@@ -85,8 +89,8 @@ class PlainPath(Path):
             return
         # 2. Choose the replicas, and fallbacks for those that cannot be reached.
         plan = self.quorum.plan(put.bucket, placement, put.w, put.bucket.is_strict(placement) or request.strict)
-        if not isinstance(plan, PutPlan):
-            put.reply(plan)
+        if not isinstance(plan, PutPlan) or self._breaks_run(plain, request, plan):
+            put.reply(OUT_OF_ORDER if isinstance(plan, PutPlan) else plan)
             return
         try:
             # 3. Read the local record.
@@ -141,11 +145,23 @@ class PlainPath(Path):
         request = request_of(put)
         if request.is_requeue and not put.is_routed:
             run(self._requeuer.put(put.key, request), put.reply)
+        elif request.place is not None:
+            self._forward_in_run(put, request, request.place)
         elif not self._combined.delays(put):
             super()._forward_put(put)
 
+    def _forward_in_run(self, put: Put, request: PutRequest, place: RunPlace) -> None:
+        if self.node.view.metadata.level >= LEVEL_0_18:
+            super()._forward_put(put)
+        elif place.index:
+            put.reply(OUT_OF_ORDER)
+        else:
+            put.request = replace(request, place=None)
+            super()._forward_put(put)
+
     def _repeat_policy(self, put: Put) -> RepeatPolicy:
-        return policy_for(self.node, put)
+        place = request_of(put).place
+        return policy_for(self.node, put, None if place is None else self._runs.track_forward(put, place))
 
     # --- The steps of a put ---
 
@@ -171,6 +187,13 @@ class PlainPath(Path):
             run(repeat_reads.check_not_replaced(node, question, put.timeout_ms), partial(self._continue_put, put))
         return bool(question)
 
+    def _breaks_run(self, put: PlainPut, request: PutRequest, plan: PutPlan) -> bool:
+        """True if `put`, or its second round, could take effect out of the order of its run (`put_runs`)."""
+        place = request.place
+        if place is None:
+            return put.first_round is not None and self._runs.is_replaced(put)
+        return place.index > 0 and not self._runs.is_next(put, place, plan)
+
     def _continue_put(self, put: PlainPut, failure: Failure | None) -> None:
         if failure is not None or not put.limit.may_write(self.node.pressure):
             self.refuse(put, failure or put.limit.failure())
@@ -188,6 +211,9 @@ class PlainPath(Path):
 
     def _move_to_merging_path(self, put: Put, request: PutRequest) -> None:
         node = self.node
+        if request.place is not None and request.place.index:  # That path keeps no order with earlier puts.
+            put.reply(OUT_OF_ORDER)
+            return
         if not put.is_routed and may_repeat(request) and element_coordinator(node, put.placement):
             request = with_id(node, request)
         node.route_put(as_element_changes(request, self.ports.clock.wall_ms()), put.reply, put.limit, True)
@@ -262,8 +288,13 @@ class PlainPath(Path):
         witnesses = put.witnesses if made.replaces_all else None
         uncertain = made.replaces_all and node.bootstrap.may_lack_writes(put.key)
         replaces_elements = holds_elements(found.record)
+        place = request_of(put).place
+        if place is not None:
+            self._runs.take_reply(put, place)
         if witnesses is None and not uncertain and not replaces_elements:
             self.quorum.replicate(put, plan, found, made, flags)
+            if place is not None:
+                self._runs.on_sent(put, place, plan)
             return
         record = NewRecord(put.bucket, put.placement, put.key, made.body, made.previous_digest)
         record.flags = flags

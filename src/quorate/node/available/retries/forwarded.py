@@ -25,12 +25,14 @@ from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
+from quorate.node.available.put_runs import Outcome
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.common.requests.get import result_of
 from quorate.values.elements.changes import DELETE
 from quorate.values.plain.operations import has_seen_operation
+from quorate.values.put_runs import OUT_OF_ORDER
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import with_nothing_deleted
 from quorate.values.versions.attempts import has_ended
@@ -58,20 +60,22 @@ def with_id(node: NodeContext, request: PutRequest) -> PutRequest:
     return request if request.forward_id else replace(request, forward_id=new_forward_id(node.ports.rng.below))
 
 
-def policy_for(node: NodeContext, put: Put) -> RepeatById:
+def policy_for(node: NodeContext, put: Put, earlier: Outcome | None) -> RepeatById:
+    """`earlier` is the outcome of the puts that this one follows in its run (`node.available.put_runs`)."""
     request = request_of(put)
-    return RepeatAfterSilence(node, put) if may_repeat(request) else RepeatById(put, request)
+    return RepeatAfterSilence(node, put, earlier) if may_repeat(request) else RepeatById(put, request)
 
 
 class RepeatAfterSilence(RepeatById):
     """The forwarding policy of such a write. It gives `put` its id, and takes over its reply."""
 
-    def __init__(self, node: NodeContext, put: Put) -> None:
+    def __init__(self, node: NodeContext, put: Put, earlier: Outcome | None = None) -> None:
         request = request_of(put)
         super().__init__(put, request)
         self._node: Final = node
         self._request: Final = with_id(node, request)
         self._key: Final = put.key
+        self._earlier: Final = earlier
         self._reply: PutReply | None = put.reply
         self._first_result: PutResult | Failure | None = None
         self._is_repeating = False
@@ -92,17 +96,28 @@ class RepeatAfterSilence(RepeatById):
             and not self._is_repeating
             and node.pressure.is_quiet(target, silence_ms - _LAST_BYTES_MS)
         ):
-            self._repeat(target)
+            if self._earlier is None:
+                self._repeat(target)
+            else:
+                self._is_repeating = True
+                self._earlier.when_known(partial(self._repeat_in_order, target))
 
     def is_superseded(self) -> bool:
         return self._is_repeating or self._reply is None
 
     def step_after(self, failure: Failure) -> int:
         is_only_attempt = self._reply is not None and not self._is_repeating and self._repeat_in_doubt is None
-        return HANDLE_AS_USUAL if is_only_attempt else REPORT
+        return HANDLE_AS_USUAL if is_only_attempt and failure != OUT_OF_ORDER else REPORT
 
     def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
         return self._reply is not None and super().extend_limit(parts, target, number, sent_ms)
+
+    def _repeat_in_order(self, target: int, is_earlier_done: bool) -> None:
+        self._is_repeating = False
+        if is_earlier_done and not isinstance(self._first_result, PutResult):
+            self._repeat_or_answer(target)
+        elif self._first_result is not None:
+            self._answer(self._first_result)
 
     def _repeat(self, target: int) -> None:
         node = self._node
@@ -115,7 +130,9 @@ class RepeatAfterSilence(RepeatById):
         if self._first_result != EXPIRED and not node.peers.has_stopped(target):
             node.peers.detector.suspect(target, node.ports.clock.monotonic_ms(), "it has stopped responding")
         first = _as_plain_put(self._request)
-        request = replace(first, operation=first.forward_id, repeated=True, age_ms=int(self._limit.waited_ms()))
+        request = replace(
+            first, operation=first.forward_id, repeated=True, age_ms=int(self._limit.waited_ms()), place=None
+        )
         limit = self._limit.branch(CLIENT)
         limit.extend(node.pressure)
         limit.may_extend = False
