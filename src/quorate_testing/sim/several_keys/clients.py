@@ -2,6 +2,7 @@
 
 Each write overwrites all keys of one group: it deletes some, and gives the others its unique value. So a group must
 always show exactly one write. A group is used only briefly, because the next write would repair a wrong outcome.
+Other turns send a whole pipeline of writes (`pipelines`).
 """
 
 from __future__ import annotations
@@ -15,14 +16,22 @@ from quorate.base.keyspace import split_name
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
-from quorate_testing.sim.mixed.redis_port import RedisPorts, Words
+from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts, Words
 from quorate_testing.sim.model.commands import Error
+from quorate_testing.sim.several_keys.pipelines import Pipeline
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import NOT_DONE_ERROR_CODES, YEAR_S, Table
 
 WINNER, WHOLE = "winner", "whole"
 """The names of the checks."""
 CONFLICTS_BY_BUCKET: Final = {"pairs": "siblings", "latest": "lww"}
+PIPELINE_BUCKETS: Final = {
+    "strict-pairs": {"conflicts": "siblings", "strict": "true"},
+    "strict-latest": {"conflicts": "lww", "strict": "true"},
+    "agreed": {"conflicts": "none"},
+}
+"""Buckets without fallbacks, in which a later write wins under every fault."""
+_PIPELINE_SHARE: Final = 0.5
 _WRITES_PER_GROUP: Final = 3
 
 State = tuple[str | None, ...]
@@ -52,6 +61,7 @@ class SeveralKeysClients(Bursts):
         super().__init__(cluster, streams, trace, clients, Table(lambda: cluster.loop.now_us), rng)
         self._ports = RedisPorts(cluster, as_redis=False)
         self.groups: list[Group] = []
+        self.pipelines: list[Pipeline] = []
         self.checks_reads = False
         self.begin_group(rng)
 
@@ -67,6 +77,18 @@ class SeveralKeysClients(Bursts):
         """Do nothing, because no transaction locks keys."""
 
     def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
+        if rng.chance(_PIPELINE_SHARE):
+            self._begin_pipeline(rng, done)
+        else:
+            self._race_for_group(number, rng, done)
+
+    def _begin_pipeline(self, rng: SeededRng, done: Callable[[object], None]) -> None:
+        bucket = rng.choice([*PIPELINE_BUCKETS, *(CONFLICTS_BY_BUCKET if self.checks_reads else ())])
+        pipeline = Pipeline(f"p{next(self.table.numbers)}", bucket, rng, self._send_anywhere, self.table)
+        self.pipelines.append(pipeline)
+        pipeline.start(self._cluster.loop, self.checks_reads, done)
+
+    def _race_for_group(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
         if self.groups[-1].write_count == _WRITES_PER_GROUP:
             self.begin_group(rng)
         group = self.groups[-1]
@@ -119,17 +141,27 @@ class SeveralKeysClients(Bursts):
         self._send(number, list(commands), answered)
 
     def _send(self, number: int, commands: list[Words], done: Callable[[Any], None]) -> None:
+        pipeline = commands if len(commands) == 1 else [("MULTI",), *commands, ("EXEC",)]
+        self._send_pipeline(number, pipeline, lambda replies: done(replies[-1]))
+
+    def _send_anywhere(self, rng: SeededRng, commands: list[Words], done: Callable[[list[Any]], None]) -> None:
+        if number := self.any_node(rng):
+            self._send_pipeline(number, commands, done)
+        else:
+            done([UNKNOWN])
+
+    def _send_pipeline(self, number: int, commands: list[Words], done: Callable[[list[Any]], None]) -> None:
         connection = self._ports.connect(number)
 
         def answered(replies: list[Any]) -> None:
-            self._trace_client(1, KIND_RESULT, f"n{number} → {replies[-1]!r:.200}")
+            self._trace_client(1, KIND_RESULT, f"n{number} → {replies!r:.200}")
             connection.hang_up()
             self.turns_in_flight -= 1
-            done(replies[-1])
+            done(replies)
 
         self.turns_in_flight += 1
         self._trace_client(1, KIND_INVOKE, f"n{number} ← {' ; '.join(map(' '.join, commands))}")
-        connection.send(commands if len(commands) == 1 else [("MULTI",), *commands, ("EXEC",)], answered)
+        connection.send(commands, answered)
 
 
 def _is_not_done(error: hiredis.ReplyError) -> bool:

@@ -2,11 +2,13 @@
 
 Clients first race under faults, and after the healing each group must show one write. Then they race without faults,
 and every read must show one. A fault may let a read see a part of a write, because its node can fail halfway.
+After each of the two phases, the keys of a pipeline must show its last writes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,7 +17,14 @@ from quorate.base.limits import CLOCK_CHECK_INTERVAL_MS
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, SLOW_DISK
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mixed.operator import Stuck
-from quorate_testing.sim.several_keys.clients import CONFLICTS_BY_BUCKET, WINNER, Group, SeveralKeysClients, State
+from quorate_testing.sim.several_keys.clients import (
+    CONFLICTS_BY_BUCKET,
+    PIPELINE_BUCKETS,
+    WINNER,
+    Group,
+    SeveralKeysClients,
+    State,
+)
 from quorate_testing.sim.transactions.phases import Phases
 
 _FAULTS: Final = (
@@ -45,6 +54,9 @@ class SeveralKeysSimulation(Phases[SeveralKeysClients]):
         for bucket, conflicts in CONFLICTS_BY_BUCKET.items():
             self._operator.set_bucket(bucket, conflicts=conflicts)
             self._await_operator_requests()
+        for bucket, properties in PIPELINE_BUCKETS.items():
+            self._operator.set_bucket(bucket, **properties)
+            self._await_operator_requests()
 
     def _schedule(self) -> None:
         """Do nothing, because the operator has no part in this workload."""
@@ -62,10 +74,12 @@ class SeveralKeysSimulation(Phases[SeveralKeysClients]):
 
     def _run_checks(self) -> None:
         self._check_winners(self.load.groups)
+        self._check_pipelines()
         if len(self._choices.layout.regions) < 2:  # Other regions receive a write key by key.
             first = len(self.load.groups)
             self._race_without_faults()
             self._check_winners(self.load.groups[first:])
+            self._check_pipelines()
 
     def _race_without_faults(self) -> None:
         self.load.checks_reads = True
@@ -74,6 +88,17 @@ class SeveralKeysSimulation(Phases[SeveralKeysClients]):
         self.loop.run_until(self.loop.now_us + 1000 * _CALM_MS)
         self.load.stop()
         self._heal()
+
+    def _check_pipelines(self) -> None:
+        unchecked = [pipeline for pipeline in self.load.pipelines if not pipeline.has_failed]
+        self.load.pipelines = []
+
+        def are_all_checked() -> bool:
+            for pipeline in () if self.load.turns_in_flight else unchecked:
+                pipeline.check_end(partial(unchecked.remove, pipeline))
+            return not unchecked
+
+        self.wait(are_all_checked, "the keys of a pipeline could not be read")
 
     def _check_winners(self, groups: list[Group]) -> None:
         for group in groups:
