@@ -7,16 +7,21 @@ from functools import partial
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.keyspace import bucket_of_storage_key, split_storage_key
+from quorate.base.feature_level import LEVEL_0_18
+from quorate.base.keyspace import bucket_of_storage_key, split_storage_key, stored_bucket
 from quorate.base.members import host_votes
 from quorate.base.ports import Space
+from quorate.base.steps import Wait, run
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.versions.actor import epoch_of
 from quorate.dynamo.versions.record import decode_record
+from quorate.interface.calls.restores import StartedRestore
 from quorate.interface.membership import Join, Leave, MembershipChange, Region, Remedy
 from quorate.interface.merged_backups import Source
+from quorate.interface.reports.buckets import EpochIds
 from quorate.interface.reports.documents import PlanDocument
-from quorate.interface.store import Admin
+from quorate.interface.store import Admin, RestoredRecord
+from quorate.metadata.bucket_epochs import Restore
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 from quorate.values.pages.page_set import PageSet
@@ -40,6 +45,27 @@ Backup = list[tuple[bytes, bytes]]
 
 class Stuck(Exception):
     """A healthy cluster has failed to make progress."""
+
+
+async def _restore_at(
+    node: Node, bucket: bytes, records: list[RestoredRecord], source: Source | None
+) -> Admin | Failure:
+    """Take the steps of `quorate restore`, which merges if the records have a `source`."""
+    changes = node.admin.restore_changes
+    loading = () if source is Source.WRITABLE and not node.view.bucket(bucket).uses_consensus else (bucket,)
+    restore = Restore("load" if source is None else "merge", (bucket,), loading, "quorate restore")
+    started: StartedRestore | Failure = await Wait(partial(changes.start, restore))
+    if isinstance(started, Failure):
+        return started
+    if source is None:
+        epochs: EpochIds | Failure = await Wait(partial(changes.stage, started.id))
+        if isinstance(epochs, Failure):
+            return epochs
+        records = [(stored_bucket(bucket, epochs.staged or 0), key, body) for _, key, body in records]
+    loaded: Admin | Failure = await Wait(partial(node.admin.restore, records, source=source)) if records else Admin()
+    if isinstance(loaded, Failure):
+        return loaded
+    return await Wait[Admin | Failure](partial(changes.finish, started.id))
 
 
 class Operator:
@@ -166,8 +192,25 @@ class Operator:
         records = [
             (bucket.encode(), key, one) for key, body in dict.fromkeys(backup) for one in with_pages(pages, body)
         ]
-        if records:
+        if self._cluster.rings.newest.metadata.level >= LEVEL_0_18:
+            self._order_listed_restore(bucket.encode(), records, source)
+        elif records:
             self.order(lambda node, reply: node.admin.restore(records, reply, source))
+
+    def _order_listed_restore(self, bucket: bytes, records: list[RestoredRecord], source: Source | None) -> None:
+        """Like the command, start again after any failure, but only when the last attempt or its node has ended."""
+        unanswered: list[Node] = []
+
+        def give(node: Node, reply: Reply) -> None:
+            def answered(result: Admin | Failure) -> None:
+                unanswered.remove(node)
+                reply(result)
+
+            if not any(machine.node in unanswered for machine in self._cluster.machines.values()):
+                unanswered.append(node)
+                run(_restore_at(node, bucket, records, source), answered)
+
+        self.order(give)
 
     def lose_region(self, region: str) -> None:
         """Stop a region's nodes permanently, and remove them as the manual describes."""
