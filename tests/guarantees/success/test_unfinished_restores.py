@@ -174,7 +174,7 @@ def test_a_merge_into_a_serving_bucket_allows_no_export_and_ends_with_its_abort(
     number = ask(cluster, StartRestore(Restore("merge", (b"b",), (), "quorate restore /backups --merge"))).id
     merge = MergeRecords(Source.WRITABLE, backup("100"))
     assert ask(cluster, merge).restored == 1 and cluster.call(2, "GET b:k") == b"100"
-    assert is_loading(cluster.call(2, "KV.SNAPSHOT b OPEN")) and is_loading(cluster.call(2, "KV.SNAPSHOT b ROWS"))
+    assert all(isinstance(cluster.call(2, f"KV.SNAPSHOT b {step}"), Exception) for step in ("OPEN", "ROWS"))
     assert cluster.call(2, "KV.SNAPSHOT a OPEN") == 0
     ask(cluster, AbortRestore(number))
     assert isinstance(ask(cluster, merge), Exception) and cluster.call(2, "GET b:k") == b"100"

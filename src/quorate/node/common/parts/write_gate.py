@@ -70,7 +70,10 @@ class WriteGate:
         return RESTORING if is_refused else None
 
     def export_refusal(self, bucket: bytes) -> Failure | None:
-        return RESTORING if restores_into(self._view.bucket_epochs, [bucket]) else None
+        if not restores_into(self._view.bucket_epochs, [bucket]):
+            return None
+        # After `unavailable`, an export would read a serving bucket key by key instead.
+        return self.read_refusal(bucket) or Failure("caller", f"the export would lack keys: {RESTORING.message}")
 
     def table_buckets(self) -> dict[bytes, None]:
         return self._view.table_buckets
