@@ -8,7 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.interface.calls.restores import AbortRestore, StartRestore
 from quorate.interface.reports.node_report import OverloadReport
+from quorate.metadata.bucket_epochs import Restore
 from tests.browser.browser import Page
 from tests.browser.console import (
     BUSY_MACHINE_ERRORS,
@@ -67,6 +69,17 @@ def test_the_overview_shows_a_long_job_while_it_runs(page: Page, client: Any) ->
     page.open()
     page.until(shows_restore, "the job is listed")
     page.until(lambda: not page["jobs-card"].is_displayed(), "the job is gone")
+
+
+def test_the_summary_gives_both_commands_of_an_unfinished_restore(page: Page, client: Any) -> None:
+    start = StartRestore(Restore("load", (b"restored",), (b"restored",), "quorate restore /backups"))
+    number = start.read_reply(client.execute_command(*start.words())).id
+    try:
+        page.open()
+        commands = {"quorate restore /backups", f"quorate restore --abort {number}"}
+        page.until(lambda: commands <= set(page.texts("#health-findings code")), "both commands are shown")
+    finally:
+        client.execute_command(*AbortRestore(number).words())
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
 from quorate.cli.main import run
+from quorate.values.versions.context_tokens import decode_context
 from tests.support.processes.cluster import Cluster, MakeCluster, run_cli
 from tests.support.processes.settled import eventually
 
@@ -53,9 +54,15 @@ def store_sample_data(link: Link) -> None:
 
 
 def visible_state(cluster: Cluster) -> dict[bytes, Any]:
-    """What clients can see of each key: siblings with types and times, context, expiry."""
+    """What clients can see of each key: siblings with types and times, vector clock, expiry."""
     with Link(cluster.address()) as link:
-        return {name: (link.command("KV.GET", name), link.command("PEXPIRETIME", name)) for name in KEY_NAMES}
+
+        def state_of(name: bytes) -> Any:
+            token, *found = link.command("KV.GET", name)
+            context = decode_context(token)  # The token also names the bucket's epoch, which a restore changes.
+            return context.clock, context.time, found, link.command("PEXPIRETIME", name)
+
+        return {name: state_of(name) for name in KEY_NAMES}
 
 
 def run_backup(cluster: Cluster, folder: Path, *options: str) -> tuple[int, dict[str, Any]]:

@@ -124,6 +124,7 @@ def test_every_remedy_on_the_page_works(make_cluster, tmp_path):
         with Link(new.address()) as link:
             assert link.command("MGET", *KEYS) == GOOD
 
+    del page.not_run["Finish or abort a restore"]  # test_interrupted_restores.py runs what `status` prints.
     assert cluster.node(1).terminate() == 0
     page.replacements["/srv/copy/h1"] = str(shutil.copytree(cluster.plan.path / "n1", tmp_path / "copy"))
     title = "Copy a cluster for staging"
