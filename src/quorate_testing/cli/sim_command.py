@@ -107,6 +107,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "limits",
             "leases",
             "several-keys",
+            "moves",
             "channels",
             "workers",
             "one-key",

@@ -57,6 +57,7 @@ from quorate_testing.sim.limits.run import LimitSimulation
 from quorate_testing.sim.machine.pages import with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.run import MixedSimulation
+from quorate_testing.sim.moves.run import MoveSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.one_fault.claims import ClaimSimulation
@@ -543,6 +544,7 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "limits": LimitSimulation,
     "leases": LeaseSimulation,
     "several-keys": SeveralKeysSimulation,
+    "moves": MoveSimulation,
     "channels": ChannelSimulation,
     "workers": WorkerSimulation,
     "one-key": OneKeySimulation,

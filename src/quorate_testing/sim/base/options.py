@@ -56,6 +56,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "limits",
         "leases",
         "several-keys",
+        "moves",
         "channels",
         "workers",
         "one-key",
@@ -69,7 +70,8 @@ class SimOptions(msgspec.Struct, frozen=True):
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
     (`bucket_generations`). `tables`: DynamoDB's API, indexes and change feeds (`tables`). `limits`: quotas and eviction
     (`limits`). `leases`: reads at a leader that is cut off or paused (`leases`). `several-keys`: racing
-    overwrites and reads of several always-writable keys (`several_keys`).
+    overwrites and reads of several always-writable keys (`several_keys`). `moves`: RENAME and SMOVE beside
+    readers of several keys (`moves`).
     `channels`: pub/sub while members
     change (`channels`). `workers`: databases on hosts whose workers join and leave (`workers`). `one-fault`: every
     reply equals a single Redis's, while one host at a time is faulty (`one_fault`). `spares`: the same, while

@@ -46,6 +46,7 @@ MUTANT_MODULES: Final = (
     "limits",
     "leases",
     "several_keys",
+    "moves",
     "one_fault",
     "one_key",
     "clocks",
