@@ -296,7 +296,7 @@ class ElementOperation(PendingWrite):
             return False
         self._is_current = False
         self._read_failure = None
-        self._replicated_digest = NO_PREVIOUS
+        self._replicated_digest = None
         self._lacks_majority = False
         lease.acquire(timeout_ms, partial(self.advance, self._after_lease, lease))
         return True
@@ -306,8 +306,9 @@ class ElementOperation(PendingWrite):
         key = self._key
         if lease.is_held:
             r = max(node.view.bucket_of(key).properties.r_before_write, self._write_quorum(), self._full_read_quorum())
-            self._replicated_digest = lease.agreed_digest(r)
-            self._is_current = self._replicated_digest != NO_PREVIOUS
+            agreed = lease.agreed_digest(r)
+            self._is_current = agreed != NO_PREVIOUS
+            self._replicated_digest = agreed if self._is_current else None
         elif lease.refusal is not None:
             self._refuse_requests(refusal_without_lease(node, self._requests, lease.refusal))
         else:

@@ -93,8 +93,8 @@ class PendingWrite:
         self._precomputation_count = self._open_put_wait_count = 0
         self._lease: QuorumLease | None = None
         self._handover: Handover | None = None
-        self._replicated_digest = -1
-        """The digest of a record that W nodes are known to hold."""
+        self._replicated_digest: int | None = None
+        """The digest of a record that W nodes are known to hold. That of a fallback is always `NO_PREVIOUS`."""
         self._lacks_majority = False
         """True if the write continues without a lease, or without having read a majority."""
         self._refused_resets: list[WaitingRequest] | None = None
