@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions
+from quorate_testing.sim.one_key.sides import MAJORITY, MINORITY, NO_REPLICA
 from quorate_testing.sim.run import run
 from tests.simulation.tiers import tiers
 
@@ -17,6 +18,13 @@ def test_batches_stay_atomic_under_faults(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == []
     assert outcome.operations["hashes judged"] and outcome.operations["collect ok"]
+
+
+@pytest.mark.slow
+def test_batches_succeed_on_every_kind_of_side() -> None:
+    outcome = run(120_000, SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",)))
+    assert outcome.violations == []
+    assert {f"probe with {side} ok" for side in (NO_REPLICA, MINORITY, MAJORITY)} <= outcome.operations.keys()
 
 
 @pytest.mark.slow

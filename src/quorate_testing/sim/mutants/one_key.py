@@ -9,15 +9,22 @@ from quorate.base.steps import Divided
 from quorate.data.transactions import one_key
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.available.merging import batches
+from quorate.node.available.merging.pending_write import PendingWrite
+from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.values.batch_steps import KeyState
-from quorate.values.crdt import conditions
+from quorate.values.crdt import conditions, removals
+from quorate.values.elements.changes import CLEAR, REMOVE
+from quorate.values.leased_writes import may_read_and_reset
+from quorate.values.requests import PutRequest
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.one_key.clients import ALL_OR_NOTHING, COLLECTED, SERIAL_SCRIPTS
+from quorate_testing.sim.one_key.sides import NOT_MISSING, REPLACED
 
 HEALTHY: Final = SimOptions(workload="one-key", seconds=3, nodes=3, regions=1, faults=())
 FAULTY: Final = SimOptions(workload="one-key", seconds=6)
+PARTITIONED: Final = SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",))
 WHY_THESE_OPTIONS: Final = "only this workload races batches on one always-writable key"
 
 
@@ -34,3 +41,27 @@ def a_batch_trusts_its_hold(patches: Patches) -> None:
     for module in batches, one_key:
         patches.replace(module, "state_of", lambda found: KeyState(EMPTY_CONTEXT, None))
     patches.replace(conditions, "_refuse_if_changed_since_read", lambda buffer, change, elements: None)
+
+
+@mutant("Fallbacks serve a batch whose last change removes nothing.", (REPLACED,), PARTITIONED, WHY_THESE_OPTIONS)
+def a_batch_needs_only_what_its_last_change_needs(patches: Patches) -> None:
+    def is_unconfirmed(self: batches._Commit, one: WaitingRequest) -> bool:
+        return bool(self._unwitnessed_removals) and one.request.changes[-1].action in (CLEAR, REMOVE)
+
+    patches.replace(batches._Commit, "_is_unconfirmed", is_unconfirmed)
+
+
+@mutant("GETSET reports a key as missing after a failed read.", (NOT_MISSING,), PARTITIONED, WHY_THESE_OPTIONS)
+def getset_takes_an_unread_key_for_missing(patches: Patches) -> None:
+    def is_unconfirmed(self: PendingWrite, one: WaitingRequest) -> bool:
+        return not may_read_and_reset(one.request.changes) and genuine(self, one)
+
+    genuine = patches.replace(PendingWrite, "_is_unconfirmed", is_unconfirmed)
+
+
+@mutant("Replacing a collection needs no replica.", (REPLACED,), PARTITIONED, WHY_THESE_OPTIONS)
+def fallbacks_replace_a_collection(patches: Patches) -> None:
+    def is_removal(request: PutRequest) -> bool:
+        return not (len(request.changes) > 1 and request.changes[0].action == CLEAR) and genuine(request)
+
+    genuine = patches.replace(removals, "is_removal", is_removal)

@@ -3,6 +3,7 @@
 Writers add to a hash, and collectors take all of it with HGETALL and DEL. A batch of a writer sets two fields of its
 own, and increments a field that all share. Other clients draw numbers from a string, with a script that reads and then
 sets it. Hashes are used only briefly, because a collector whose outcome is unknown excuses every loss in its hash.
+Between these turns, clients probe the sides of partitions (`sides`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import NOT_DONE, RedisPorts, Words, to_model_reply
 from quorate_testing.sim.model.commands import Error
+from quorate_testing.sim.one_key.sides import SideProbes, side_of
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import SCRIPT, Table
 
@@ -60,8 +62,11 @@ class OneKeyClients(Bursts):
         self._ports = RedisPorts(cluster, as_redis=rng.chance(0.3))
         self._tallies: dict[str, _Tally] = {}
         self._numbers: Counter[int] = Counter()
+        self._probes = SideProbes(BUCKET, self.table)
+        self.uncreated = self._probes.creations()
+        """The writes that the probes need, until they are acknowledged."""
         self.unread: list[str] = []
-        """After `begin_audit`, the hashes whose remains have not been read yet."""
+        """After `begin_audit`, the hashes and sets that have not been read yet."""
 
     def names(self) -> list[tuple[bytes, bytes]]:
         return [split_name(key.encode()) for key in [_NUMBERS_KEY, *self._tallies]]
@@ -70,10 +75,33 @@ class OneKeyClients(Bursts):
         """Do nothing, because no transaction locks keys."""
 
     def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
+        node = self._cluster.machines[number].node
+        assert node is not None, "the node is ready"
+        if probed := self._probes.take_keys(node, rng):
+            for key in probed:
+                self._probe(number, key, side_of(node, key), done)
+            return
         key = f"{BUCKET}:{self.table.now_us() // _HASH_US}"
         self._tallies.setdefault(key, _Tally())
         turn = rng.choice((self._count, self._write, self._write, self._collect, self._draw_number))
         turn(number, rng, key, done)
+
+    def create_probed_keys(self, rng: SeededRng) -> None:
+        """Send the writes in `uncreated`, unless they are under way."""
+        if self.turns_in_flight or not self.uncreated or not (number := self.any_node(rng)):
+            return
+
+        def answered(replies: list[Any]) -> None:
+            sent = zip(self.uncreated, replies, strict=True)
+            self.uncreated = [words for words, reply in sent if _outcome_of(reply) != OK]
+
+        self._send("create", number, self.uncreated, answered, lambda _: None)
+
+    def _probe(self, number: int, key: str, side: str, done: Callable[[object], None]) -> None:
+        def answered(replies: list[Any]) -> None:
+            self._probes.judge_reply(key, _outcome_of(replies[-1]), replies[-1])
+
+        self._send(f"probe with {side}", number, self._probes.request(key), answered, done)
 
     def _count(self, number: int, rng: SeededRng, key: str, done: Callable[[object], None]) -> None:
         def answered(replies: list[Any]) -> None:
@@ -141,18 +169,22 @@ class OneKeyClients(Bursts):
         connection.send(pipeline, on_replies)
 
     def begin_audit(self) -> None:
-        self.unread = list(self._tallies)
+        self.unread = [*self._tallies, *self._probes.done_sets]
 
     def read_remains(self, rng: SeededRng) -> None:
-        """Read the next hash in `unread`, unless a read is under way."""
+        """Read the next key in `unread`, unless a read is under way."""
         if self.turns_in_flight or not self.unread or not (number := self.any_node(rng)):
             return
+        key = self.unread[-1]
+        command, judge = (
+            ("HGETALL", self._observe) if key in self._tallies else ("SMEMBERS", self._probes.judge_members)
+        )
 
         def answered(replies: list[Any]) -> None:
             if _outcome_of(replies[0]) == OK:
-                self._observe(self.unread.pop(), replies[0])
+                judge(self.unread.pop(), replies[0])
 
-        self._send("audit", number, [["HGETALL", self.unread[-1]]], answered, lambda _: None)
+        self._send("audit", number, [[command, key]], answered, lambda _: None)
 
     def judge(self) -> None:
         report = self.table.report_violation
