@@ -15,6 +15,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET, TOKEN_BUCKET, canonical_name, split_name
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from quorate.data.glob import compile_glob, literal_prefix, matches
+from quorate.data.slot_sets import SlotSet
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.metadata.users import Account, covers
@@ -26,14 +27,18 @@ _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 class KeyPattern:
     """A compiled pattern for one database, or for all if `database` is None. Raises `CallerError`.
 
-    The buckets `tables` are left out, unless the pattern begins with the name of one.
+    The buckets `tables` are left out, unless the pattern begins with the name of one. With `slots`, only names in
+    those slots match.
     """
 
-    __slots__ = ("_glob", "_hidden", "_literal_prefix", "_prefix_length", "bucket", "is_everything", "prefix")
+    __slots__ = ("_glob", "_hidden", "_literal_prefix", "_prefix_length", "bucket", "is_everything", "prefix", "slots")
 
-    def __init__(self, pattern: bytes, database: int | None = 0, tables: Collection[bytes] = ()) -> None:
+    def __init__(
+        self, pattern: bytes, database: int | None = 0, tables: Collection[bytes] = (), slots: SlotSet | None = None
+    ) -> None:
         if len(pattern) > _PATTERN_BYTES_MAX:
             raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(pattern)}")
+        self.slots = slots
         self._literal_prefix = literal = literal_prefix(pattern)
         self._glob = None if pattern == literal + b"*" else compile_glob(pattern)
         self._prefix_length = len(databases.PREFIXES[database or 0])
@@ -90,6 +95,8 @@ class KeyPattern:
         else:
             names = [canonical_name(bucket, key) for key in page.keys] if account.reads(bucket) else []
         test, literal, skipped = self._glob, self._literal_prefix, self._prefix_length
+        if (slots := self.slots) is not None:
+            names = [name for name in names if slots.holds(name[skipped:])]
         if test is not None:
             return [name for name in names if matches(test, name[skipped:])]
         return [name for name in names if name.startswith(literal, skipped)] if literal else names

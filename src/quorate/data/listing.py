@@ -19,7 +19,7 @@ from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
-from quorate.data.session import Failed, Session, raise_if_failure
+from quorate.data.session import Failed, Session, raise_if_failure, stop_if_abandoned
 from quorate.data.types import generic
 from quorate.interface.reports.bucket_sizes import ClusterSizes
 from quorate.interface.store import Store
@@ -203,8 +203,15 @@ async def _count_for_a_while(session: Session, pages: NamePages) -> int:
 async def sample_names(session: Session, node: Store, pattern: KeyPattern) -> list[bytes]:
     """Return some names from a random partition. If that has none, return the first page that is not empty."""
     partitions = node.ring().partitions
-    segment = int(session.database.random() * partitions), partitions
-    found, _ = await _list_page(session, pattern, "", _SAMPLED_KEYS, segment=segment)
+    candidates = range(partitions) if pattern.slots is None else pattern.slots.partitions(partitions)
+    if not candidates:
+        return []
+    segment = candidates[int(session.database.random() * len(candidates))], partitions
+    found, cursor = await _list_page(session, pattern, "", _SAMPLED_KEYS, segment=segment)
+    while cursor and not found:  # The pattern may match only a few of the partition's slots.
+        await session.pause()
+        stop_if_abandoned(session)
+        found, cursor = await _list_page(session, pattern, cursor, LIST_PAGE_KEYS_MAX, segment=segment)
     if found:
         return found
     async for page in NamePages(session, pattern):

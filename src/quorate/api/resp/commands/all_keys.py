@@ -1,8 +1,6 @@
 """Commands on all keys of a database that the user may read: SCAN, KEYS, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL.
 
-Every node lists all keys, as a plain client expects. A cluster client scans every node, and would get duplicates. To
-get only the keys in each node's own slots, it can end its client name with `@slots`. Most libraries can set a name on
-all their connections.
+A cluster client can limit the listings and counts to this node's slots (`api.resp.own_slots`).
 
 FLUSHDB deletes every bucket of the database that the user may write. Otherwise a cache with the key prefix `shop:`
 could not be flushed, because its keys are in the bucket `shop`. It spares DynamoDB's tables, which KEYS does not list.
@@ -20,11 +18,10 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, without_keys
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE, Command
 from quorate.api.resp.options import SCAN_OPTIONS, parse_options
+from quorate.api.resp.own_slots import listed_slots
 from quorate.api.resp.scan_cursors import CURSOR_MAX
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.base.keyspace import slot_of_name
-from quorate.base.limits import SLOTS
 from quorate.data import listing
 from quorate.data.events import Events
 from quorate.data.flush import Flush
@@ -33,8 +30,6 @@ from quorate.data.rights import Need
 from quorate.data.run_command import outcome_of
 from quorate.metadata.bucket_epochs import Author
 
-_OWN_SLOTS_SUFFIX: Final = b"@slots"
-"""A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
 _SCAN_COUNT_DEFAULT: Final = 250
 """Each page takes a quorum read, and its cursor goes to other nodes. With Redis's ten keys, that would dominate."""
 
@@ -44,20 +39,15 @@ def _selected_database(call: Call) -> int:
 
 
 def _key_pattern(call: Call, text: bytes = b"*") -> KeyPattern:
-    return KeyPattern(text, _selected_database(call), call.server.store.gate.table_buckets())
+    return KeyPattern(text, _selected_database(call), call.server.store.gate.table_buckets(), listed_slots(call))
 
 
 def _names_for_client(call: Call, names: list[bytes]) -> list[bytes]:
     return call.state.shown(names, _selected_database(call))
 
 
-def _own_slot_flags(call: Call) -> bytes:
-    """Return one byte per slot, which is 1 if CLUSTER SLOTS assigns the slot to this node."""
-    server = call.server
-    owned = bytearray(SLOTS)
-    for found in server.topology.view().ranges_of(server.store.self_number()):
-        owned[found.first : found.last + 1] = b"\1" * (found.last + 1 - found.first)
-    return bytes(owned)
+def _slot_flags(pattern: KeyPattern) -> bytes:
+    return b"" if pattern.slots is None else pattern.slots.flags
 
 
 async def scan(call: Call, arguments: list[bytes]) -> bytes:
@@ -66,35 +56,46 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     options = parse_options(arguments, 2, SCAN_OPTIONS)
     pattern = _key_pattern(call, options.get(b"MATCH", b"*"))
     type_name = options.get(b"TYPE", b"").decode("latin-1").lower()
-    owned = _own_slot_flags(call) if call.state.name.endswith(_OWN_SLOTS_SUFFIX) else b""
     # The cursor becomes invalid if the slots change, because continuing would miss keys.
     cursors = call.server.scan_cursors
-    subject = b"*%d %d" % (_selected_database(call), xxh3_64_intdigest(owned))
+    subject = b"*%d %d" % (_selected_database(call), xxh3_64_intdigest(_slot_flags(pattern)))
     cursor = await cursors.position_of(call, subject, begin)
     count = options.get(b"COUNT", _SCAN_COUNT_DEFAULT)
     names, cursor = await listing.scan(call, pattern, cursor, count, type_name, call.scanned_min)
-    names = [name for name in _names_for_client(call, names) if not owned or owned[slot_of_name(name)]]
     number = cursors.store_cursor(call, subject, cursor, begin)
-    return replies.array([replies.bulk(b"%d" % number), replies.bulks(names)])
+    return replies.array([replies.bulk(b"%d" % number), replies.bulks(_names_for_client(call, names))])
 
 
 async def keys(call: Call, arguments: list[bytes]) -> bytes:
-    async def read() -> bytes:
-        return replies.bulks(_names_for_client(call, await listing.names(call, _key_pattern(call, arguments[1]))))
+    pattern = _key_pattern(call, arguments[1])
 
-    name = ("keys", _selected_database(call), arguments[1])
+    async def read() -> bytes:
+        return replies.bulks(_names_for_client(call, await listing.names(call, pattern)))
+
+    name = ("keys", _selected_database(call), _slot_flags(pattern), arguments[1])
     return await call.server.shared_reads.run(call, name, read)
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
-    database = _selected_database(call)
-    read = partial(listing.count, call, call.server.store, database)
-    return replies.integer(await call.server.shared_reads.run(call, ("dbsize", database), read))
+    database, pattern = _selected_database(call), _key_pattern(call)
+
+    async def read() -> int:
+        count = await listing.count(call, call.server.store, database)
+        if pattern.slots is None:
+            return count
+        if count > listing.LISTED_KEYS_MAX:  # The counters know no slots.
+            return pattern.slots.share_of(count)
+        return len(await listing.names(call, pattern))
+
+    return replies.integer(await call.server.shared_reads.run(call, ("dbsize", database, _slot_flags(pattern)), read))
 
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
-    read = partial(listing.sample_names, call, call.server.store, _key_pattern(call))
-    names = await call.server.shared_reads.run(call, ("randomkey", _selected_database(call)), read)
+    pattern = _key_pattern(call)
+    read = partial(listing.sample_names, call, call.server.store, pattern)
+    names = await call.server.shared_reads.run(
+        call, ("randomkey", _selected_database(call), _slot_flags(pattern)), read
+    )
     if not names:
         return replies.null(call.resp3)
     return replies.bulk(*_names_for_client(call, [names[int(call.database.random() * len(names))]]))

@@ -13,6 +13,8 @@ from functools import cache, partial
 from hashlib import blake2b
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate import __version__
 from quorate._platform import memory_bytes
 from quorate.api.resp import replies
@@ -21,6 +23,7 @@ from quorate.api.resp.client_state import ClientState
 from quorate.api.resp.command import USUAL_ARGUMENTS_MAX
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.reports.node_state import SUBSCRIPTION_GAUGES, own_figures
+from quorate.api.resp.own_slots import listed_slots
 from quorate.base import steps
 from quorate.base.databases import DATABASES
 from quorate.base.failure import Failure
@@ -161,9 +164,12 @@ async def _keyspace_section(call: Call, patience_ms: int) -> Fields:
     """Return the key counts of each database, across the cluster, for the buckets that the user may read."""
     sizes = await steps.Wait[ClusterSizes](partial(call.server.key_counts.get, call.account, patience_ms))
     sizes = sizes.without(call.server.store.gate.table_buckets())
+    slots = listed_slots(call)
     fields: Fields = {}
     for number in range(DATABASES):
         size = sizes.database(number)
+        if slots is not None:
+            size = replace(size, keys=slots.share_of(size.keys), expiring=slots.share_of(size.expiring, size.keys))
         if size.keys:
             mean_ms = max(0, size.mean_expiry_ms - call.server.clock.wall_ms())
             fields[f"db{number}"] = f"keys={size.keys},expires={size.expiring},avg_ttl={mean_ms}"
