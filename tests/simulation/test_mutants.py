@@ -40,7 +40,7 @@ SEEDS_BY_MUTANT = {
     "a-backup-does-not-pause-transactions": 120_011,
     "a-batch-of-reads-is-confirmed-unseen": 120_006,
     "a-batch-of-writes-is-confirmed-unstored": 120_002,
-    "a-batch-trusts-its-hold": 120_006,
+    "a-batch-trusts-its-hold": 120_009,
     "a-closed-bucket-takes-writes": 120_002,
     "a-commit-is-not-synced": 120_002,
     "a-commit-replaces-earlier-marks": 120_011,
