@@ -46,23 +46,6 @@ _BY_REDIS_PHRASE: Final = {
     "unknown command": ReplyCode.UNKNOWN_COMMAND,
 }
 """Errors whose text Redis defines. Its clients compare that text, so the reply cannot carry a code."""
-_BY_LEVEL_15_PHRASE: Final = {
-    "this collection has expired, or clients have removed or replaced it": ReplyCode.COLLECTION_REPLACED,
-    "an earlier attempt may have been done, and the key has changed too much since to tell": ReplyCode.UNTRACEABLE,
-    "this key already has": ReplyCode.SIBLING_LIMIT,
-    "this key's siblings would total": ReplyCode.SIBLING_LIMIT,
-    "a value has at most": ReplyCode.VALUE_TOO_LARGE,
-    "cannot be read, copied or renamed as one value": ReplyCode.COLLECTION_TOO_LARGE,
-    "a command reads at most": ReplyCode.READ_TOO_LARGE,
-    "could count twice; read the key again": ReplyCode.CONTEXT_OUTDATED,
-    "the cursor is too old": ReplyCode.CURSOR_TOO_OLD,
-    "n, r and w cannot be changed while plan": ReplyCode.PLAN_IN_PROGRESS,
-    "may only be cut off": ReplyCode.MAY_BE_CUT_OFF,
-    " is no admin": ReplyCode.NOT_ADMIN,
-}
-"""Nodes at feature level 15 send no codes, and clients of 0.16 look for these phrases. Until that level is gone, the
-messages must keep them."""
-_LEVEL_15_NO_COPY_STORED: Final = re.compile(r"only 0 of \d+ replicas")
 
 
 def describe_large_value(bytes_max: int, size: int) -> str:
@@ -76,10 +59,8 @@ def word_of(code: Code | None) -> str:
 
 
 def word_in(message: str) -> str:
-    """Return the word for an error that came without a code, or nothing."""
-    if _LEVEL_15_NO_COPY_STORED.match(message):
-        return ReplyCode.NO_COPY_STORED
-    return next((code for phrase, code in (_BY_LEVEL_15_PHRASE | _BY_REDIS_PHRASE).items() if phrase in message), "")
+    """Return the word for an error whose text Redis defines, or nothing."""
+    return next((code for phrase, code in _BY_REDIS_PHRASE.items() if phrase in message), "")
 
 
 def split_code(reply: str) -> tuple[str, str]:

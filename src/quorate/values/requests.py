@@ -88,7 +88,7 @@ class PutRequest(PlainPutRequest, frozen=True):
     batch: BatchStep | None = None
     """Set if the put is a request of a MULTI or script on one always-writable key."""
     shared_time: Count = 0
-    """The timestamp of all puts of one MSET, DEL or MULTI (`values.versions.shared_times`). Needs `LEVEL_0_17`."""
+    """The timestamp of all puts of one MSET, DEL or MULTI (`values.versions.shared_times`)."""
     read_clock: VersionVector | None = None
     """What the node of a delete with a `shared_time` has read. A coordinator that lacks any of it catches up first."""
     inherits_expiry: bool = False

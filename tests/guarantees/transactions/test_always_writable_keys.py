@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.store.records import PreviousRecord
@@ -265,14 +264,6 @@ def test_a_later_write_drops_the_shared_time() -> None:
     cluster.world.run(121_000)
     sizes.append(len(cluster.call(1, "SET b:0 3; KV.GET b:0")[0]))
     assert sizes[1] < sizes[0]
-
-
-def test_no_shared_time_is_sent_before_the_level_is_raised() -> None:
-    cluster = RedisCluster(level=LEVEL_0_16)
-    drop(cluster, lambda _, __, message: isinstance(message, ForwardPut) and message.request.shared_time)
-    for commands, left in WRITES.values():
-        assert not isinstance(start(cluster, 1, commands).reply(), Exception)
-        assert cluster.call(2, f"MGET {ALL}") == left
 
 
 @each_always_writable_kind

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from quorate.base.feature_level import LEVEL_0_16
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.transition import Stage
 from tests.support.clusters.conversion_cluster import (
@@ -141,14 +140,6 @@ def test_racing_redis_clients_are_never_refused(before: str) -> None:
         assert not any(map(is_refused, replies)), (edit, other, delay_ms)
 
 
-def test_an_edit_is_refused_also_at_the_last_releases_level() -> None:
-    cluster = RedisCluster(level=LEVEL_0_16)
-    write_siblings(cluster, b"1", b"2")
-    assert str(cluster.call(cluster.fallback, "APPEND b:k x")).startswith("ERR")
-    assert is_refused(cluster.call(cluster.fallback, "GET b:k"))
-    assert stored_values(cluster) == [b"1", b"2"]
-
-
 # --- Changes of `conflicts`.
 
 
@@ -242,17 +233,8 @@ def test_a_sibling_from_a_second_coordinator_aborts_a_change_of_conflicts() -> N
     check_race_during_conversion(cluster, send_both)
 
 
-def test_at_the_last_releases_level_only_an_empty_bucket_changes_without_the_option() -> None:
-    cluster = RedisCluster(level=LEVEL_0_16)
-    cluster.call(cluster.first, "SET b:k 0")
-    assert not isinstance(cluster.call(cluster.first, "KV.BUCKET empty conflicts=lww"), Exception)
-    assert isinstance(cluster.call(cluster.first, "KV.BUCKET b conflicts=lww"), Exception)
-    cluster.call(cluster.first, "KV.BUCKET b conflicts=lww drop_siblings=true")
-    assert conflicts_at(cluster, 1) == "lww"
-
-
-def test_at_the_last_releases_level_an_empty_bucket_changes_while_another_ones_hints_are_delivered() -> None:
-    cluster = RedisCluster(level=LEVEL_0_16)
+def test_an_empty_bucket_changes_while_another_ones_hints_are_delivered() -> None:
+    cluster = RedisCluster()
     cluster.isolate(cluster.second)
     cluster.call(cluster.first, "SET b:k 0")
     cluster.world.run(3_000)

@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from quorate.api.resp.replies import caller_error
 from quorate.base.errors import CallerError
 from quorate.base.limits import RECORD_BYTES_MAX, SIBLINGS_MAX
 from quorate.dynamo.quorum.quorum_put import limit_size
@@ -17,7 +18,7 @@ from tests.support.protocols.client_flavours import connected_client
 def refusal_of(check, *arguments) -> bytes:
     with pytest.raises(CallerError) as error:
         check(None, *arguments)
-    return b"-ERR %b\r\n" % str(error.value).encode()
+    return caller_error(error.value)
 
 
 TOO_MANY = refusal_of(limit_siblings, Record({}, [None] * (SIBLINGS_MAX + 1)))

@@ -26,7 +26,6 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateError, Unavailable
-from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import json_option
@@ -414,7 +413,7 @@ def _summarise_parts(parts: dict[str, PartStatus], region: str | None) -> _NewBa
                 "A bucket changed from conflicts=none during the backup, so the parts are inconsistent.", err=True
             )
             uncovered = partitions
-        elif metadata.level >= LEVEL_0_17 and set(lacking) <= set(fragile_rules(replication)):
+        elif set(lacking) <= set(fragile_rules(replication)):
             incomplete = buckets_with(lacking, metadata)
         if region is not None:
             elsewhere = buckets_not_in_region(metadata.ring, metadata.buckets, region)

@@ -177,9 +177,9 @@ class ClusterDocument(Admin, frozen=True):
     is_local: bool = False
     """True if `quorate up` or `quorate.local()` runs the answering node."""
     unix_ms: int = 0
-    """The time by the answering node's clock. A node of 0.16 does not report it."""
+    """The time by the answering node's clock."""
     quorums_overlap: bool = False
-    """True if r + w > n in buckets with the defaults. A node of 0.16 does not report it."""
+    """True if r + w > n in buckets with the defaults."""
     restores: list[RestoreStatus] = []
     """The restores that are neither finished nor aborted."""
 

@@ -74,9 +74,9 @@ def _sortable_number(number: Decimal) -> bytes:
     return b"\x01" + size.translate(_COMPLEMENT) + b"\xff" if number.is_signed() else b"\x03" + size
 
 
-def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members, arrays: Arrays = Arrays.ALL) -> set[bytes]:
+def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members) -> set[bytes]:
     """The terms of the value that a read has returned, with `OVERSIZED_TERM` if it applies. Raises `PagesMissing`."""
-    return _terms_of_documents(index, _parse_json_objects(siblings), arrays) | _terms_of_hash(index, members)
+    return _terms_of_documents(index, _parse_json_objects(siblings), Arrays.ALL) | _terms_of_hash(index, members)
 
 
 def possible_terms(

@@ -9,7 +9,6 @@ import pytest
 
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, MIB
 from quorate.cli.import_export.redis.servers import FIRST_PAGE_ELEMENTS, Command, PageSizer, Server, pages
-from quorate.values.collections.members import READ_TOO_LARGE_ERROR
 
 LARGE_ELEMENT = bytes(4 * MIB)
 
@@ -21,7 +20,7 @@ class RedisWithOneList(Server):
     def ask(self, *words: bytes) -> Any:
         page = self.elements[int(words[0]) :][: int(words[1])]
         return (
-            hiredis.ReplyError(f"ERR {READ_TOO_LARGE_ERROR}")
+            hiredis.ReplyError("ERR too large; code=read-too-large")
             if sum(map(len, page)) > COLLECTION_READ_BYTES_MAX
             else page
         )

@@ -62,7 +62,7 @@ class IndexLookup(Component):
 
     async def pages(self, request: EntriesRequest, further: Ranges) -> list[EntriesPage] | Failure:
         """Collect the page of `request`, followed by those of the first `further` ranges that the replies have room
-        for. Further ranges need `LEVEL_0_17`, and a request for all partitions."""
+        for. Further ranges need a request for all partitions."""
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         if self._view.is_loading(request.bucket):

@@ -44,6 +44,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import stored_bucket
 from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
+from quorate.base.reply_codes import ReplyCode
 from quorate.data import paged_reads
 from quorate.data.keys import CONDITIONS_NEED, Key, condition_for, condition_of_context
 from quorate.data.run_command import run_command
@@ -295,7 +296,8 @@ def _check_staged_allowed(connection: RespConnection) -> bool:
     account = connection.state.account
     if not account.everything:
         connection.server.logins.audit.denied(account.name, connection.state.address, "staged")
-        connection.reply(replies.error("NOPERM", f"user '{account.name}' is no admin, and STAGED is for admins"))
+        text = f"user '{account.name}' is no admin, and STAGED is for admins"
+        connection.reply(replies.error("NOPERM", text, ReplyCode.NOT_ADMIN))
     return bool(account.everything)
 
 
