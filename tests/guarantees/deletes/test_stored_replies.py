@@ -118,6 +118,48 @@ def test_an_update_that_races_with_a_delete_leaves_no_reply_with_the_item(delay_
     assert not records_with_secret(cluster)
 
 
+def test_no_redis_command_shows_completion_records():
+    cluster = cluster_with_reply()
+    client = client_of(cluster, 2)
+    assert not isinstance(client.call("KV.FEED", "ON", BUCKET), Exception)
+    cluster.world.run(5_000)
+    cursor = client.call("KV.CHANGES", BUCKET)[0]
+    assert update(cluster, request_id="another") == 200
+    cluster.ask("PutItem", Item=KEY)  # Now only the replies have the secret.
+    (stored,) = records_with_secret(cluster)
+    key = stored[3 + stored[2] :]
+    name = f"{BUCKET}:".encode() + key
+    snapshot = client.call("KV.SNAPSHOT", BUCKET, "OPEN")
+    client.call("SADD", "names", key)
+    context = client.call("KV.GET", f"{BUCKET}:table")[0]
+    for command in [
+        *[(verb, name) for verb in ("GET", "KV.GET", "KV.GETPART", "DUMP", "GETDEL", "GETEX", "KV.WHERE")],
+        ("MGET", "other", name),
+        ("GETRANGE", name, 0, -1),
+        ("COPY", name, "copy"),
+        ("GET", "copy"),
+        ("SORT", "names", "BY", "nosort", "GET", f"{BUCKET}:*"),
+        ("EVAL", "return redis.call('GET', KEYS[1])", 1, name),
+        ("KV.PUT", name, "{}", "TYPE", "application/json", "IF", "ABSENT"),
+        ("KV.TRANSACT", "IF", name, context),
+        ("KV.SNAPSHOT", BUCKET, "PART", snapshot, key, ""),
+    ]:
+        assert SECRET not in repr(client.call(*command)), command
+    assert SECRET not in repr(client.multi([("GET", name)]))
+    client.call("DEL", "names")
+    for command in [
+        ("KEYS", f"{BUCKET}:*"),
+        ("SCAN", 0, "MATCH", f"{BUCKET}:*", "COUNT", 1_000),
+        ("KV.KEYS", BUCKET),
+        ("KV.CHANGES", BUCKET, "CURSOR", cursor),
+        ("KV.SNAPSHOT", BUCKET, "ROWS"),
+        ("KV.SNAPSHOT", "", "ROWS"),
+        ("KV.SNAPSHOT", BUCKET, "READ", snapshot, stored[:2]),
+    ]:
+        reply, item_key = repr(client.call(*command)), repr(key[1:5])[2:-1]
+        assert f"i{item_key}" in reply and f"r{item_key}" not in reply, command
+
+
 def test_a_compaction_erases_the_replies_with_a_replaced_item():
     cluster = cluster_with_reply(5)
     cluster.ask("PutItem", Item=item(pk="a", n=7))
@@ -138,6 +180,7 @@ def test_a_compaction_erases_the_stored_bodies_of_http_responses():
     call(lambda record: record.complete(StoredResponse(200, [], json.dumps(SECRET).encode())))
     client = client_of(cluster, 2)
     assert client.call("KEYS", "dynamodb:*") == []
+    assert isinstance(client.call("GET", f"dynamodb:http {bytes(16).hex()}"), Exception)
     assert call(lambda record: record.create()).response.body
     assert remove_copies(cluster) == []
     assert call(lambda record: record.create()) == Completion()
