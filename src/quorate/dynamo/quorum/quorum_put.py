@@ -53,18 +53,19 @@ class QuorumPut:
 
     def replicate(self, put: Put, plan: PutPlan, found: PreviousRecord, made: PreparedPut, flags: int) -> None:
         """Store the new record and send it to the replicas. Under load it joins a batch; otherwise it is sent alone."""
-        if self._batches.takes(put, plan, made.body):
+        commits = self.parts.storage.commits
+        if self._batches.takes(put, plan, made.body) and (not commits.holds(put.key) or self._keeps_order(put)):
             batched = BatchedPut(put, plan, made.body, flags, made.previous_digest, made.result)
             self._batches.add(batched, made.marker, found.digest)
             return
         record = NewRecord(put.bucket, put.placement, put.key, made.body, made.previous_digest)
         record.flags = flags
         self._operations.new_put(put, record, plan, made.result, None).start(made.marker, found.digest)
-        if self._must_stay_ahead(put):
+        if self._keeps_order(put):
             self._batches.close()
 
-    def _must_stay_ahead(self, put: Put) -> bool:
-        """True if no later put may reach the replicas before this one."""
+    def _keeps_order(self, put: Put) -> bool:
+        """True for one of several puts that must reach the replicas in the order in which they are stored."""
         return False
 
 

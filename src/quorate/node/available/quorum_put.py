@@ -39,7 +39,7 @@ class NodeQuorumPut(QuorumPut):
                     return self.load.count_failed_put(self.peers.failure("unavailable", message, list(replicas)))
         return plan
 
-    def _must_stay_ahead(self, put: Put) -> bool:
+    def _keeps_order(self, put: Put) -> bool:
         return request_of(put).place is not None
 
     def _reconnecting_failure(self, placement: Placement, w: int) -> Failure | None:
