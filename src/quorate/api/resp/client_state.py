@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.api.logins import Login
 from quorate.api.resp import replies
-from quorate.api.resp.bucket_refusals import check_written_keys, may_write_internal_key
+from quorate.api.resp.bucket_refusals import check_internal_keys, may_use_internal_key
 from quorate.api.resp.command import Command
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.peers.shared_address import SharedAddress
@@ -147,14 +147,14 @@ class ClientState:
         account = account or self.account
         database = self.database if selected is None else selected
         is_allowed = account.everything or is_known_allowed(account, command, arguments, database)
-        is_suspect = may_write_internal_key(command, arguments)
+        is_suspect = may_use_internal_key(command, arguments)
         if is_allowed and not is_suspect:
             return b""
         try:
             names = self.key_names(command, arguments, database)
             denied = None if is_allowed else check_rights(account, command, arguments, database, names)
             if denied is None and is_suspect:
-                check_written_keys(self.server.store, command, arguments, names)
+                check_internal_keys(self.server.store, command, arguments, names)
         except CallerError as error:
             return replies.caller_error(error)
         if denied is None:

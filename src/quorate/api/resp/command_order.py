@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorate.api.resp import replies
-from quorate.api.resp.bucket_refusals import may_write_internal_key
+from quorate.api.resp.bucket_refusals import may_use_internal_key
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutPassed
@@ -214,7 +214,7 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
     started_ms = connection.clock_ms
     try:
         is_allowed = state.account.everything or is_known_allowed(state.account, command, arguments, state.database)
-        if not is_allowed or may_write_internal_key(command, arguments):
+        if not is_allowed or may_use_internal_key(command, arguments):
             denied = state.denial(command, arguments)
             if denied:
                 usage.rejected += 1
