@@ -80,11 +80,9 @@ _REQUESTS: Final = (
     ("Keys of a `conflicts=none` transaction or script", f"{limits.TRANSACTION_KEYS_MAX_DEFAULT:,}",
      f"Set by `transaction_keys_max`; {limits.ISOLATED_KEYS_MAX:,} in Python and over HTTP. Their values have at most "
      f"{_size(limits.TRANSACTION_BYTES_MAX)} (`transaction_bytes_max`), the names of those that it writes "
-     f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}. Also limits `MSET` and pops."),
+     f"{_size(limits.COMMIT_NAMES_BYTES_MAX)}. "
+     "Also limits one command, such as `MGET`, `MSET` or `DEL`."),
     ("Replies of such a transaction", _size(limits.TRANSACTION_REPLIES_BYTES_MAX), ""),
-    ("Keys of an atomic `DEL` or read", f"{limits.ISOLATED_KEYS_MAX:,}",
-     f"With more, they go key by key. From {limits.ATOMIC_COMMAND_KEYS_MAX + 1:,} keys, contention can refuse "
-     "them, or an `MSET`."),
     ("Attempts of a contended transaction or script",
      f"{limits.ISOLATED_ATTEMPTS_MAX}, within {_time(limits.ISOLATED_MS_MAX)}",
      "Per round. A Redis command gets further rounds for as long as it may wait at a busy node."),

@@ -85,8 +85,8 @@ class Database:
         """Raise `TransactionTooLarge` if a transaction may not use this many keys."""
         if count > self.transaction_keys_max:
             raise TransactionTooLarge(
-                f"a script or transaction can use at most {self.transaction_keys_max} keys, so nothing was changed. "
-                "Split it, or raise transaction_keys_max"
+                f"an atomic command, script or transaction can use at most {self.transaction_keys_max} keys, so "
+                "nothing was changed. Split it, or raise transaction_keys_max"
             )
 
     def check_transaction_bytes(self, size_bytes: int, verb: str) -> None:

@@ -6,7 +6,7 @@ values it has found. But separate reads can see a part of a multi-put, and its n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.data import slices
 from quorate.data.fan_out import for_each, get_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.rights import Need, require
@@ -86,8 +87,6 @@ async def _read_versions(session: Session, keys: list[Key]) -> list[_Version]:
 
 async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key, GetResult], None]) -> None:
     """Read distinct keys, and show each multi-put in all of them or in none. A key's last call of `take` counts."""
-    clock = session.database.clock
-    ends_ms = clock.monotonic_ms() + (session.left_ms() or _READ_MS_MAX)
     multi_puts = session.database.store.multi_puts
     ended_before = multi_puts.ended_before()
     time_by_key: dict[Key, int] = {}
@@ -99,6 +98,8 @@ async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key,
         take(key, found)
 
     await get_each(session, keys, note)
+    clock = session.database.clock
+    ends_ms = clock.monotonic_ms() + (session.left_ms() or _READ_MS_MAX)
     checked: set[int] = set()
     while True:
         oldest = min(time_by_key.values())
@@ -116,14 +117,25 @@ async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key,
         if not ended:
             await session.pause(_KEEP_CHANGING.retry_after_ms)
         checked.update(ended)
-        again: dict[Key, None] = {}
-        for time, written in ended.items():
-            shared = [key for key in keys if written is None or key in written]
-            if any(time_by_key[key] < time for key in shared):
-                again.update(dict.fromkeys(shared))  # Read them all, because a newer multi-put may have replaced some.
+        again = await _keys_to_reread(session, time_by_key, ended)
         rereader = session.fork()
         rereader.adjust(reads_internally=True)
-        await get_each(rereader, list(again), note)
+        await get_each(rereader, again, note)
+
+
+async def _keys_to_reread(
+    session: Session, time_by_key: dict[Key, int], ended: Mapping[int, Container[Key] | None]
+) -> list[Key]:
+    """Return the keys of each `ended` multi-put of which the reader may have missed a part."""
+    if None in ended.values():
+        return list(time_by_key)
+    again: dict[Key, None] = {}
+    for time, written in ended.items():
+        if written:
+            shared = await slices.map_in_steps(session, list(time_by_key), partial(filter, written.__contains__))
+            if any(time_by_key[key] < time for key in shared):
+                again.update(dict.fromkeys(shared))  # Read them all, because a newer multi-put may have replaced some.
+    return list(again)
 
 
 class Snapshot:

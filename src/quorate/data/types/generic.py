@@ -10,11 +10,9 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code
-from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data import moves, paged_reads, slices
 from quorate.data.built_trees import CollectionCopy, begin_copy, builder_to_copy
-from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, require_field_ttls, require_no_conflicts, require_streams, require_writable
+from quorate.data.keys import Key, require_field_ttls, require_no_conflicts, require_streams
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
@@ -63,18 +61,13 @@ def delete(session: Session, keys: Sequence[Key]) -> Operation[int]:
 
 
 async def _delete_several(session: Session, keys: Sequence[Key]) -> int:
-    if len(keys) > ISOLATED_KEYS_MAX and session.workspace is None:
-        distinct: dict[Key, None] = {}
-        await slices.convert_slices(session, list(keys), lambda part: distinct.update(dict.fromkeys(part)))
-        keys = list(distinct)
-        if len(keys) > ISOLATED_KEYS_MAX:  # There are too many keys for a transaction, or to prepare in one step.
-            require_writable(session.store, keys)
-            return sum(
-                await for_each(
-                    session, keys, lambda key: delete_with_retries(session, PutRequest(*key, changes=DELETE))
-                )
-            )
-    return await many_keys.write_all(session, [PutRequest(*key, changes=DELETE) for key in dict.fromkeys(keys)])
+    deletes: dict[Key, PutRequest] = {}
+
+    def add(part: list[Key]) -> None:
+        deletes.update({key: PutRequest(*key, changes=DELETE) for key in part})
+
+    await slices.convert_slices(session, list(keys), add)
+    return await many_keys.write_all(session, list(deletes.values()))
 
 
 async def delete_with_retries(session: Session, request: PutRequest) -> bool:

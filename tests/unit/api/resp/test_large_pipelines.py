@@ -6,7 +6,7 @@ import pytest
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.data.types import generic
+from quorate.dynamo.ring.buckets import BucketProperties
 from tests.support.protocols.resp_session import Session, command
 from tests.support.scenarios.isolated_sessions import Clients
 
@@ -52,9 +52,8 @@ def test_a_long_command_queue_does_not_time_out_while_it_makes_progress():
     assert [isinstance(reply, Exception) for reply in session.replies()] == [False] * count
 
 
-def test_a_delete_of_very_many_keys_succeeds_despite_overload(monkeypatch):
-    monkeypatch.setattr(generic, "ISOLATED_KEYS_MAX", 2)
-    clients, refusals = Clients(), [Failure("overloaded", "too many requests", [], 10)] * 5
+def test_a_delete_of_always_writable_keys_succeeds_despite_overload(monkeypatch):
+    clients, refusals = Clients(3, BucketProperties()), [Failure("overloaded", "too many requests", [], 10)] * 5
     client, node, put = clients.client(), clients.cluster.nodes[1], clients.cluster.nodes[1].put
     client.call("MSET", "a", 1, "b", 2)
     monkeypatch.setattr(
@@ -65,8 +64,7 @@ def test_a_delete_of_very_many_keys_succeeds_despite_overload(monkeypatch):
 
 
 @pytest.mark.extended
-def test_a_command_with_more_than_65536_arguments_runs_or_is_refused_without_a_disconnect(monkeypatch):
-    monkeypatch.setattr(generic, "ISOLATED_KEYS_MAX", 5)
+def test_a_command_with_more_than_65536_arguments_runs_or_is_refused_without_a_disconnect():
     client, names = Clients().client(), [b"k%d" % (number % 10) for number in range(70_000)]
     lines = [("SET", "k1", "v"), ("EXISTS", *names), ("DEL", *names), ("WATCH", *names), ("GET", "k1")]
     *done, refused, last = client.together(*lines)

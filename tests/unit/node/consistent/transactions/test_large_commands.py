@@ -6,7 +6,6 @@ from itertools import cycle
 from typing import Any
 
 import pytest
-from hiredis import ReplyError
 from msgspec.structs import replace
 
 from quorate.base import limits
@@ -29,7 +28,7 @@ def mset_command(value: str, keys: list[str] = KEYS) -> list[str]:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> TransactionCluster:
     monkeypatch.setattr(limits, "ATOMIC_COMMAND_KEYS_MAX", 4)
-    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(TOO_MANY_KEYS) - 1)
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(KEYS) - 1)
     monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", len(TOO_MANY_KEYS) - 1)
     return TransactionCluster()
 
@@ -166,13 +165,20 @@ def test_a_transaction_step_that_a_busy_node_refuses_is_retried(cluster: Transac
     assert set(cluster.client(2).call("MGET", *keys)) == {b"new"}
 
 
-def test_an_mset_beyond_the_key_limit_is_refused_and_other_commands_keep_working(cluster: TransactionCluster) -> None:
+@pytest.mark.parametrize(
+    "command",
+    [mset_command("new", TOO_MANY_KEYS), *[[name, *TOO_MANY_KEYS] for name in ("MGET", "EXISTS", "DEL", "UNLINK")]],
+    ids=lambda command: command[0],
+)
+def test_a_command_beyond_the_key_limit_is_refused_alone_and_in_multi(
+    cluster: TransactionCluster, command: list[str]
+) -> None:
     client = cluster.client(1)
     client.call(*mset_command("old"))
-    assert isinstance(client.call(*mset_command("new", TOO_MANY_KEYS)), ReplyError)
-    assert isinstance(client.multi([mset_command("new", TOO_MANY_KEYS)])[0], ReplyError)
-    assert client.call("MGET", *TOO_MANY_KEYS) == [b"old"] * len(KEYS) + [None] * (len(TOO_MANY_KEYS) - len(KEYS))
-    assert client.call("DEL", *TOO_MANY_KEYS) == len(KEYS)
+    cluster.run_here(1)  # A leader takes only commands that are far below the real limit.
+    for refusal in (client.call(*command), client.multi([command])):
+        assert "transaction_keys_max" in str(refusal)
+    assert client.call("MGET", *KEYS) == [b"old"] * len(KEYS)
 
 
 def reserve_key(cluster: TransactionCluster, node: int, key: str, ticket: int) -> list[Any]:
