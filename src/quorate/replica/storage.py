@@ -20,6 +20,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.metadata.view import NodeView
 from quorate.replica.arrivals import Arrivals
 from quorate.replica.completion_store import CompletionStore
+from quorate.replica.counted_versions import CountedVersions
 from quorate.replica.decoded_records import DecodedRecords
 from quorate.replica.element_versions import ElementVersions
 from quorate.replica.hint_store import NodeHintStore
@@ -66,6 +67,7 @@ class NodeStorage(Storage):
         self.cold_pages = ColdPages(self.cold_reads, self.pages, self.records)
         self.stamps = load_stamps(engine, self.commits)
         self.completions = CompletionStore(ports, self.commits)
+        self.counted_versions = CountedVersions()
         self.lone_spans = LoneSpans(ports, view, self)
         self.registers = RegisterStore(engine, self.commits, self.records, self.pages, self.recent, view)
         self.on_merged: Callable[[bytes], None] | None = None

@@ -24,7 +24,7 @@ from quorate.dynamo.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.values.elements.changes import DELETE
 from quorate.values.requests import PutRequest
-from quorate.values.versions.shared_times import origin_of, shared_time_in
+from quorate.values.versions.shared_times import COUNTS_AS_READ, origin_of, shared_time_in
 
 _READ_MS_MAX: Final = 3 * REQUEST_TIMEOUT_DEFAULT_MS
 """How long a read of several keys tries to find them in one state."""
@@ -58,7 +58,7 @@ async def overwrite(session: Session, writes: Sequence[PutRequest]) -> list[bool
         write = replace(write, changes=(), delete=write.changes == DELETE, shared_time=shared_time)
         result = await session.put(replace(write, read_clock=context.clock) if write.delete else write)
         # Racing deletes may all have read the key. Only the coordinator can tell which of them has removed it.
-        return result.outcomes == (1,) if result.outcomes else existed
+        return existed if result.outcomes in ((), (COUNTS_AS_READ,)) else result.outcomes == (1,)
 
     try:
         return await for_each(session, range(len(writes)), put)

@@ -5,6 +5,7 @@ read the keys, so it is later than every acknowledged write of them. Each put us
 `Sibling.ended`, from where later writes inherit it for a while. So every key picks the same winner:
 
 - A put yields to a later multi-put that its coordinator or a replica already holds. Otherwise it is an ordinary put.
+- A delete that yields counts as the earlier write: it reports the value that the later one has replaced.
 - Readers show the latest sibling. A tombstone hides the values of earlier multi-puts (`attempts.representatives`).
 
 A put must be later than all that it replaces. So if it meets a later write that is no multi-put, it gets an ordinary
@@ -22,6 +23,9 @@ from quorate.values.versions.ended_entries import age_of_shared_time, is_shared_
 
 KEPT_TICKS: Final = (REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS) << LOGICAL_BITS
 """How long a shared time is inherited. After that, no put of an earlier multi-put can still arrive."""
+COUNTS_AS_READ: Final = 2
+"""The outcome of a delete that has yielded, and may report its key as its node has read it. Other outcomes are 1 if the
+key existed, and else 0."""
 _ORIGINS: Final = 1 << 10
 """The lowest bits of a shared time are those of its node's member number."""
 

@@ -29,6 +29,7 @@ from quorate.replica.pages.messages import PagesPush
 from quorate.values.collections.long_writes import try_rebase
 from quorate.values.collections.partial_records import PartialRecord, RecordWrite
 from quorate.values.crdt.claims import Rivals, is_claim
+from quorate.values.crdt.edit_buffer import EditBuffer
 from quorate.values.crdt.missed_writes import Reply, UncorrectedWrite, apply_requests, last_writer
 from quorate.values.crdt.removals import misses_target
 from quorate.values.crdt.taken_versions import shows_increments
@@ -154,12 +155,17 @@ class PendingWrite:
             return None, marker
         if self._handover is not None and not self._handover.allows(self._requests):
             return None, marker
+        self._note_if_deleted(found.record, write.buffer)
         record = self._with_stored_pages(whole.result())
         if forward_id := self._first_forward_id():
             record = self._as_attempt(record, write.event.time, forward_id)
         if is_correctable and not any_refused:
             self._uncorrected_write = UncorrectedWrite(write, found.record or Record({}, []), record, replies)
         return record, marker
+
+    def _note_if_deleted(self, old: Record | None, buffer: EditBuffer) -> None:
+        if buffer.event.cleared and old is not None and buffer.is_empty():
+            self._node.storage.counted_versions.add(self._key, old.clock)
 
     def _first_forward_id(self) -> int:
         for one in self._requests:

@@ -37,7 +37,7 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import with_nothing_deleted
 from quorate.values.versions.attempts import has_ended
 from quorate.values.versions.ended_entries import new_forward_id, nothing_deleted_entry
-from quorate.values.versions.shared_times import latest_shared_time, yields_to
+from quorate.values.versions.shared_times import COUNTS_AS_READ, latest_shared_time, yields_to
 
 SILENCE_MS: Final = 150
 """A live target answers a probe within this time, even while it waits for its own replicas."""
@@ -199,7 +199,26 @@ def reports_if_key_existed(request: PutRequest) -> bool:
 
 def reply_with_count(node: NodeContext, put: Put, request: PutRequest, old: Record | None) -> PutReply:
     """Wrap the reply to a plain delete, so that it reports whether its key has existed, as the merging path does."""
-    return partial(_add_count, put.reply, _has_existed(node, put.key, request, old))
+    return partial(_add_outcome, put.reply, _count_key(node, put.key, request, old))
+
+
+def _count_key(node: NodeContext, key: bytes, request: PutRequest, record: Record | None) -> int:
+    """Return the outcome of a plain delete, and keep racing deletes from counting the same version."""
+    if record is None:
+        return 0
+    counted = node.storage.counted_versions
+    if _yields(request, record):
+        # If the key is gone now, this delete can count as the last one instead.
+        is_replaced = result_of(record, key, node.ports.clock.wall_ms(), False).found
+        return COUNTS_AS_READ if is_replaced and counted.try_add(key, request.read_clock or {}) else 0
+    if not _has_existed(node, key, request, record):
+        return 0
+    counted.add(key, record.clock)
+    return 1
+
+
+def _yields(request: PutRequest, record: Record) -> bool:
+    return not has_ended(record, request.forward_id) and yields_to(request.shared_time, latest_shared_time(record))
 
 
 def with_delete_count(node: NodeContext, key: bytes, request: PutRequest, old: Record | None, body: bytes) -> bytes:
@@ -211,14 +230,11 @@ def with_delete_count(node: NodeContext, key: bytes, request: PutRequest, old: R
 
 def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Record | None) -> bool:
     """True if a forwarded DEL, or an earlier attempt at it, has found its key."""
-    if record is None:
+    if record is None or _yields(request, record):
         return False
     entry = nothing_deleted_entry(request.forward_id)
     has_note = any(entry in one.ended for one in record.siblings)
-    is_ended = has_ended(record, request.forward_id)
-    if not is_ended and yields_to(request.shared_time, latest_shared_time(record)):
-        return False  # A delete that yields removes nothing, and another delete may count the value.
-    if is_ended or node.storage.recent.was_replaced(key, record, request):
+    if has_ended(record, request.forward_id) or node.storage.recent.was_replaced(key, record, request):
         return not has_note  # The repeat deletes nothing, so the value of that later write does not count.
     if result_of(record, key, node.ports.clock.wall_ms(), False).found:
         return True
@@ -227,5 +243,5 @@ def _has_existed(node: NodeContext, key: bytes, request: PutRequest, record: Rec
     return has_seen_operation(record, request.forward_id) and not (has_note or has_rival)
 
 
-def _add_count(reply: PutReply, existed: bool, result: PutResult | Failure) -> None:
-    reply(replace(result, outcomes=(int(existed),)) if isinstance(result, PutResult) else result)
+def _add_outcome(reply: PutReply, outcome: int, result: PutResult | Failure) -> None:
+    reply(replace(result, outcomes=(outcome,)) if isinstance(result, PutResult) else result)
