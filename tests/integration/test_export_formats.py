@@ -7,6 +7,7 @@ import gzip
 import json
 import lzma
 import time
+from compression import zstd
 from datetime import datetime
 
 import pytest
@@ -41,7 +42,8 @@ def db(shared_cluster):
 
 
 @pytest.mark.parametrize(
-    ("bucket", "suffix", "module"), [("none", "gz", gzip), ("any", "BZ2", bz2), ("any", "xz", lzma)]
+    ("bucket", "suffix", "module"),
+    [("none", "gz", gzip), ("any", "BZ2", bz2), ("any", "xz", lzma), ("any", "zst", zstd)],
 )
 def test_an_export_is_compressed_as_its_name_says_and_can_be_imported(command, db, tmp_path, bucket, suffix, module):
     db.set(f"{bucket}:a", "milk")
@@ -51,7 +53,7 @@ def test_an_export_is_compressed_as_its_name_says_and_can_be_imported(command, d
     assert (command("import", "copy", packed), db.get("copy:a")) == (0, b"milk")
 
 
-@pytest.mark.parametrize("name", ["a.csv", "a.Parquet", "a.csv.gz", "a.jsonl.zst", "a.tar.gz", "a.gz.gz"])
+@pytest.mark.parametrize("name", ["a.csv", "a.Parquet", "a.csv.gz", "a.csv.zst", "a.tar.gz", "a.gz.gz"])
 def test_the_name_of_another_format_is_refused(command, db, tmp_path, name):
     db.set("any:a", "milk")
     assert (command("export", "any", tmp_path / name), list(tmp_path.iterdir())) == (2, [])

@@ -16,6 +16,7 @@ import sys
 import tempfile
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from compression import zstd
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -59,12 +60,13 @@ _COMPRESSORS_BY_SUFFIX: Final[dict[str, Compressor]] = {
     ".gz": lambda file: gzip.GzipFile("", "wb", compresslevel=6, fileobj=file),
     ".bz2": partial(bz2.BZ2File, mode="wb"),
     ".xz": partial(lzma.LZMAFile, mode="wb", preset=1),
+    ".zst": partial(zstd.ZstdFile, mode="wb", options={zstd.CompressionParameter.checksum_flag: 1}),
 }
 _SUFFIXES_OF_OTHER_FORMATS: Final = (
     ".7z", ".age", ".aof", ".arrow", ".avro", ".br", ".bson", ".bzip2", ".cbor", ".csv", ".db", ".feather", ".gpg",
     ".gzip", ".html", ".ion", ".lz", ".lz4", ".lzma", ".msgpack", ".ods", ".orc", ".parquet", ".pdf", ".pickle", ".pkl",
     ".rar", ".rdb", ".snappy", ".sql", ".sqlite", ".sqlite3", ".tar", ".tgz", ".toml", ".tsv", ".xls", ".xlsx", ".xml",
-    ".yaml", ".yml", ".zip", ".zst", ".zstd", *_COMPRESSORS_BY_SUFFIX,
+    ".yaml", ".yml", ".zip", ".zstd", *_COMPRESSORS_BY_SUFFIX,
 )  # fmt: skip
 
 
@@ -75,8 +77,8 @@ def compressor_for(file: Path | ObjectStore | None) -> Compressor | None:
     suffix = PurePosixPath(name.stem).suffix if compressor else name.suffix
     if suffix in _SUFFIXES_OF_OTHER_FORMATS:
         raise click.UsageError(
-            f"an export is JSON Lines, and not {suffix}. Name it NAME.jsonl, optionally with .gz, .bz2 or .xz. For "
-            "another format, pipe `quorate export BUCKET --plain` into a converter"
+            f"an export is JSON Lines, and not {suffix}. Name it NAME.jsonl, optionally with .gz, .bz2, .xz or .zst. "
+            "For another format, pipe `quorate export BUCKET --plain` into a converter"
         )
     return compressor
 

@@ -18,6 +18,7 @@ import sys
 import tempfile
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial, wraps
 from pathlib import Path
@@ -47,6 +48,7 @@ _DECOMPRESSORS_BY_SIGNATURE: dict[bytes, tuple[str, Callable[[BinaryIO], Any]]] 
     rb"\x1f\x8b": ("gzip", gzip.open),
     rb"BZh[1-9]1AY&SY": ("bzip2", bz2.open),
     rb"\xfd7zXZ\0": ("xz", lzma.open),
+    rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18": ("zstd", zstd.open),  # pzstd begins with a skippable frame.
 }
 _ADVICE_BY_SIGNATURE = {
     RDB_SIGNATURE + b"|" + AOF_SIGNATURE: (
@@ -54,7 +56,6 @@ _ADVICE_BY_SIGNATURE = {
         "the commands that import it from a redis:// URL"
     ),
     rb"PK\x03\x04|\xd0\xcf\x11\xe0": "it is a workbook or a ZIP archive. Save it as CSV, or unpack it",
-    rb"\x28\xb5\x2f\xfd": "it is compressed with zstd. Pipe it through `zstd -dc`, with - as the file's name",
     rb"(?s).{257}ustar(\x0000|  \0)": "it is a tar archive. Unpack it, or pipe one file of it with `tar -xOf`",
     rb"PAR1\x15": "it is a Parquet file. Convert it to CSV or JSON Lines",
     rb"\$ion_1_0\s|\xe0\x01\x00\xea": "it is in Amazon's Ion format. Export the table as DynamoDB JSON instead",
@@ -158,7 +159,7 @@ def open_import_file(
             if path != STDIN and dsbulk_folder.files_in(path):
                 file = stack.enter_context(tempfile.TemporaryFile())
                 _join_dsbulk_files(path, layout, file, allow_lost_rows)
-            elif path != STDIN and dynamodb_export.is_export(path):
+            elif is_dynamodb_export(path):
                 file = stack.enter_context(tempfile.TemporaryFile())
                 show_notes(dynamodb_export.write_items(path, file), allow_lost_rows)
             else:
@@ -172,6 +173,10 @@ def open_import_file(
             raise CallerError(f"cannot read {path}: {error}") from None
         file.seek(0)
         yield file
+
+
+def is_dynamodb_export(path: Path) -> bool:
+    return path != STDIN and not dsbulk_folder.files_in(path) and dynamodb_export.is_export(path)
 
 
 def input_files_of(path: Path) -> list[Path]:
@@ -260,7 +265,7 @@ def _decompress(name: str, opener: Callable[[BinaryIO], Any], source: BinaryIO, 
     try:
         with opener(source) as unpacked:
             shutil.copyfileobj(unpacked, out)
-    except (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError) as error:
+    except (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError) as error:
         raise CallerError(f"the {name} data is truncated or damaged ({error})") from None
 
 

@@ -8,6 +8,7 @@ import json
 import lzma
 import os
 import tarfile
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
@@ -64,8 +65,13 @@ def test_every_file_encoding_gives_the_same_rows(tmp_path: Path, text: str, monk
         assert read_rows(tmp_path / "rows", text.encode(encoding)) == ROWS
     for encoding in ("utf-16", "utf-16-be"):
         assert read_rows(tmp_path / "rows", text.encode(encoding), encoding=encoding) == ROWS
-    for compress in (gzip.compress, bz2.compress):
+    for compress in (gzip.compress, bz2.compress, zstd.compress):
         assert read_rows(tmp_path / "rows", compress(text.encode())) == ROWS
+
+
+def test_a_truncated_zstd_file_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(CallerError, match="zstd data is truncated"):
+        read_rows(tmp_path / "rows", zstd.compress(CSV_TEXT.encode())[:-3])
 
 
 def test_a_pipe_is_read_like_a_file() -> None:
