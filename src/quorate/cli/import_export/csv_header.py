@@ -12,6 +12,14 @@ from itertools import islice, pairwise
 from typing import Literal, NamedTuple
 
 from quorate.base.errors import CallerError
+from quorate.cli.import_export.printed_tables import (
+    ALIGNED_ADVICE,
+    EXPANDED_ADVICE,
+    is_aligned_without_delimiter,
+    is_border,
+    is_expanded,
+    is_rule,
+)
 from quorate.cli.import_export.row_keys import key_fields
 
 HEAD_BYTES_MAX = 1024 * 1024
@@ -45,6 +53,14 @@ class Layout(NamedTuple):
         return csv.QUOTE_NONE if self.quotes is False else csv.QUOTE_MINIMAL
 
 
+class Rule(NamedTuple):
+    """The row of dashes below a header."""
+
+    line: int
+    end: int
+    """The offset of the next line, in bytes."""
+
+
 class Header(NamedTuple):
     """The header row of a CSV file, and the format that it implies."""
 
@@ -53,16 +69,28 @@ class Header(NamedTuple):
     line: int
     """The number of the header's last line in the file."""
     size: int
-    """The offset of the first row of data, in bytes."""
+    """The offset of the next line, in bytes."""
     spaced: bool = False
     """True if spaces after a delimiter are not part of the field."""
     padded: tuple[int, ...] = ()
     """The columns whose names are padded with trailing spaces. Their values are trimmed too."""
+    rule: Rule | None = None
 
 
 def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     """Find the header in `head`, the beginning of a file. Raises `CallerError` unless there is exactly one."""
     lines = head.splitlines(keepends=True)
+    header = _find_names(lines, key_field, layout)
+    if is_expanded(lines[: header.line]):
+        raise CallerError(EXPANDED_ADVICE)
+    blank = f" \t\r\n{header.delimiter}".encode()
+    below = next((at for at in range(header.line, len(lines)) if lines[at].strip(blank)), None)
+    if header.line and below and is_rule(lines[below].decode(errors="replace"), header.columns, header.delimiter):
+        return header._replace(rule=Rule(below + 1, sum(map(len, lines[: below + 1]))))
+    return header
+
+
+def _find_names(lines: list[bytes], key_field: str, layout: Layout) -> Header:
     declared = _SEPARATOR_LINE_PATTERN.fullmatch(lines[0]) if lines else None
     delimiters = layout.delimiter or (declared[1].decode() if declared else DELIMITERS)
     skipped = layout.header_line - 1 if layout.header_line else int(declared is not None)
@@ -77,6 +105,8 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
         return _normalise_header(first, key_field, layout)
     found = [header for rows in readings if (header := _choose_header(rows, key_field))]
     if not found:
+        if is_aligned_without_delimiter(lines[:TITLE_ROWS_MAX]):
+            raise NoKeyColumn(ALIGNED_ADVICE)
         names = max((rows[0].columns for rows in readings if rows), key=len)
         missing = _missing_key_column(names, key_field) or key_field
         raise NoKeyColumn(
@@ -135,13 +165,13 @@ def _missing_key_column(names: list[str], key_field: str) -> str | None:
 def _header_candidates(
     lines: list[bytes], skipped: int, delimiter: str, layout: Layout, escape: str | None = None
 ) -> Iterator[Header]:
-    """Yield each non-empty row of `lines` as a candidate for the header."""
+    """Yield each row of `lines` that is neither empty nor a border as a candidate for the header."""
     texts = (line.decode("utf-8", "replace") for line in lines[skipped:])
     escape = None if escape == delimiter else escape
     reader = csv.reader(texts, delimiter=delimiter, escapechar=escape, quoting=layout.quoting)
     try:
         for fields in reader:
-            if any(field.strip() for field in fields):
+            if any(field.strip() for field in fields) and not is_border(delimiter.join(fields)):
                 line = skipped + reader.line_num
                 yield Header(fields, delimiter, line, sum(map(len, lines[:line])))
     except csv.Error:

@@ -31,6 +31,8 @@ from quorate.cli.import_export.csv_escapes import LAYERS_BY_STYLE, protect_escap
 from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_header
 from quorate.cli.import_export.dsbulk_folder import is_named_by_dsbulk
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_expiries
+from quorate.cli.import_export.lost_rows import LostRows, Note
+from quorate.cli.import_export.printed_tables import is_border, is_rule, rows_in_footer
 from quorate.cli.import_export.row_keys import key_fields, key_of
 
 ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
@@ -93,7 +95,7 @@ def open_export(path: Path, file: BinaryIO, key_field: str | None) -> ExportRows
 
 def is_csv(path: Path, file: BinaryIO, layout: Layout) -> bool:
     """True if the file is CSV, judged by the options, or else by its name, or else by its first lines."""
-    name = re.sub(r"\.(gz|bz2|xz)$", "", path.name.lower())
+    name = re.sub(r"\.(gz|bz2|xz|zst)$", "", path.name.lower())
     if layout.delimiter or layout.header_line or layout.columns or name.endswith((".csv", ".tsv")):
         return True
     file.seek(0)
@@ -111,7 +113,7 @@ class Rows(ABC):
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        self.notes: list[str] = []
+        self.notes: list[Note] = []
         """What the user should know about the way in which the file is read."""
         self.seek(0, 0)
 
@@ -225,7 +227,8 @@ class JsonRows(LineRows):
 class CsvRows(Rows):
     """Delimited values as in RFC 4180, or with backslash escapes.
 
-    Empty rows, empty columns without a name, and repeats of the header (in concatenated files) are left out.
+    Empty rows, empty columns without a name, and repeats of the header (in concatenated files) are left out. So are
+    the lines that `printed_tables` describes.
     """
 
     def __init__(self, path: Path, file: BinaryIO, key_field: str, layout: Layout = DETECT_LAYOUT) -> None:
@@ -236,19 +239,33 @@ class CsvRows(Rows):
         self._position_after_first_line = (0, 0)
         self._record_lines: list[bytes] = []
         """The lines that the reader has consumed for the current record."""
-        self._quoting = layout.quoting
         start, head = self.offset, file.read(HEAD_BYTES_MAX)
         self.header = find_header(head, key_field, layout)
         self._columns = self.header.columns
+        rule = self.header.rule
+        is_drawn = rule is not None and self.header.delimiter == "|"
+        if rule and is_drawn and layout.quotes is None and b'"' not in head[self.header.size : rule.end]:
+            layout = layout._replace(quotes=False)
+        self._quoting = layout.quoting
+        self._is_aligned = layout.trim and (is_drawn or bool(rule and (self.header.spaced or self.header.padded)))
+        """True if values have spaces on either side, to align them."""
+        self._footer_offset = self._offset_of_last_line()
+        self._footer_numbers: dict[int, int] = {}
+        """The number of rows that each footer gives, by its line."""
         text = b"".join(head[: self.header.size].strip().splitlines()[-1:])
-        self._header_lines = (text,) if len(self._columns) > 1 else ()
+        self._header_lines = (self._without_alignment(text),) if len(self._columns) > 1 else ()
         self._required_field_count = (
             max(index for index, name in enumerate(self._columns) if name or name == key_field) + 1
         )
-        self._first_row_position = (start + self.header.size, self.header.line)
+        self._first_row_position = (
+            (start + rule.end, rule.line) if rule else (start + self.header.size, self.header.line)
+        )
         self._escapes = "none" if self.header.delimiter == "\\" else layout.escapes or "none"
         self._check_dialect(layout, text.decode(errors="replace"))
-        if self.header.spaced or self.header.padded:
+        if rule:
+            self.notes.append(f"Line {rule.line} is skipped, because it underlines the header")
+        self._check_footer()
+        if self.header.spaced or self.header.padded or self._is_aligned:
             self.notes.append("Spaces around column names and values are removed. To keep them, add --no-trim")
         self.seek(*self._first_row_position)
         self._empty_column_indexes = self._find_empty_columns()
@@ -261,6 +278,33 @@ class CsvRows(Rows):
             self.notes.append(check_escapes(self._records_if_any_has(b"\\")))
         if layout.quotes is None and self._escapes in ("none", "backslash"):
             self.notes.append(check_quotes(self._records_if_any_has(b'"'), self.header, header_text))
+
+    def _offset_of_last_line(self) -> int:
+        """Return where the last line that is not empty begins."""
+        start = self._file.seek(max(0, self._file.seek(0, os.SEEK_END) - _READ_PIECE_BYTES))
+        tail = self._file.read().rstrip(b" \t\r\n\x1a" + self.header.delimiter.encode())
+        return start + max(tail.rfind(b"\n"), tail.rfind(b"\r")) + 1
+
+    def _check_footer(self) -> None:
+        """If the file ends with a footer, compare its number with the rows."""
+        self.seek(max(self._footer_offset, self._first_row_position[0]), 0)
+        last_line = self._next_line()
+        if rows_in_footer(last_line.decode(errors="replace"), self.header.delimiter) is None:
+            return
+        self.seek(*self._first_row_position)
+        count = sum(1 for _ in self._read_records())
+        listed = sum(self._footer_numbers.values())
+        if not self._footer_numbers:
+            return  # The last line belongs to a quoted field.
+        if listed == count:
+            self.notes.append(f"The footer '{excerpt(last_line)}' is skipped")
+        else:
+            self.notes.append(
+                LostRows(
+                    f"the footer counts {listed} rows, but the file has {count}. It may be incomplete, "
+                    "or a value may span lines. Save the table as CSV"
+                )
+            )
 
     def _records_if_any_has(self, character: bytes) -> Iterator[Record]:
         """Yield all records, or none if the file lacks `character`, which is much quicker to find out."""
@@ -294,11 +338,15 @@ class CsvRows(Rows):
         return key_of(document, self._key_field), [Value(msgspec.json.encode(document), JSON_TYPE)]
 
     def _fits(self, fields: list[str]) -> bool:
-        return len(fields) >= self._required_field_count and not any(fields[len(self._columns) :])
+        extra = fields[len(self._columns) :]
+        # A printed table has no quotes, so even an empty extra field comes from a delimiter within a value.
+        return len(fields) >= self._required_field_count and not (extra if self._is_aligned else any(extra))
 
     def _fields_by_column(self, fields: list[str]) -> dict[str, str]:
         if not self._fits(fields):
             raise CallerError(f"the row has {len(fields)} fields, but the header has {len(self._columns)} columns")
+        if self._is_aligned:
+            fields = [field.strip(" ") for field in fields]
         for index in self.header.padded:
             fields[index] = fields[index].rstrip(" ")
         document: dict[str, str] = {}
@@ -312,8 +360,9 @@ class CsvRows(Rows):
         empty = {index for index, name in enumerate(self._columns) if not name}
         records = self._read_records()
         while empty and (record := next(records, None)):
-            if not isinstance(fields := record[1], Rejected):
-                empty -= {index for index in empty if index < len(fields) and fields[index]}
+            if not isinstance(fields := record[1], Rejected) and self._fits(fields):
+                texts = [field.strip(" ") for field in fields] if self._is_aligned else fields
+                empty -= {index for index in empty if index < len(texts) and texts[index]}
         return empty
 
     def _next_line(self) -> bytes:
@@ -333,6 +382,7 @@ class CsvRows(Rows):
 
     def _read_records(self) -> Iterator[tuple[int, list[str] | Rejected]]:
         """Yield each CSV record's first line number with its fields, or with a `Rejected` if it is unreadable."""
+        follows_header = False
         while True:
             line = self.line + 1
             try:
@@ -344,11 +394,28 @@ class CsvRows(Rows):
                 continue
             if fields is None:
                 return
-            if (
-                any(field.strip(" \t\x1a") for field in fields)
-                and self._record_lines[0].strip() not in self._header_lines
-            ):
+            if not any(field.strip(" \t\x1a") for field in fields):
+                continue
+            is_header = self._without_alignment(self._record_lines[0].strip()) in self._header_lines
+            if not (is_header or self._skips_decoration(fields, follows_header)):
                 yield line, fields
+            follows_header = is_header
+
+    def _without_alignment(self, line: bytes) -> bytes:
+        return line.replace(b" ", b"") if self._is_aligned else line
+
+    def _skips_decoration(self, fields: list[str], follows_header: bool) -> bool:
+        """True if the record that was just read is a rule, a border or a footer. Notes a footer's number."""
+        is_last = self._position_after_first_line[0] > self._footer_offset
+        if not (follows_header or is_last) and self._fits(fields):
+            return False
+        text, delimiter = self._record_lines[0].decode(), self.header.delimiter
+        if (count := rows_in_footer(text, delimiter)) is not None:
+            self._footer_numbers[self.line] = count
+            return True
+        if self.header.rule is None:
+            return False
+        return is_rule(text, self._columns, delimiter) if follows_header else is_border(text) and not self._fits(fields)
 
     def _read_fields(self) -> list[str] | None:
         """Read one record, or return None at the end of the file."""
