@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import subprocess
@@ -52,6 +53,65 @@ def test_changes_after_a_scan_reach_the_table_and_its_index(shared_cluster, comm
         assert (summary["deleted"], summary["replaced"]) == (2, 0)
     for options in ({}, {"IndexName": "by-n"}):
         assert client.scan(TableName="moved", **options)["Items"] == [item(pk="b", n=3)]
+
+
+def write_dynamodb_export(folder, first_hour, last_hour, **items):
+    """Write a full export if `first_hour` is None. An item whose value is None is deleted."""
+    rows = [
+        {"Item": item(pk=key, n=n)}
+        if first_hour is None
+        else {"Metadata": {}, "Keys": item(pk=key)} | ({} if n is None else {"NewImage": item(pk=key, n=n)})
+        for key, n in items.items()
+    ]
+    start, end = [f"2026-01-01T{hour or 0:02}:00:00Z" for hour in (first_hour, last_hour)]
+    changes = {"exportType": "INCREMENTAL_EXPORT", "exportFromTime": start, "exportToTime": end}
+    export = folder / f"{first_hour}-{last_hour}/AWSDynamoDB/01"
+    (export / "data").mkdir(parents=True)
+    (export / "data/a.json.gz").write_bytes(gzip.compress("\n".join(map(json.dumps, rows)).encode()))
+    (export / "manifest-files.json").write_text(json.dumps({"dataFileS3Key": "data/a.json.gz"}))
+    (export / "manifest-summary.json").write_text(json.dumps({"exportTime": end} if first_hour is None else changes))
+    return export
+
+
+@pytest.mark.parametrize("target", [["dynamodb.continued"], ["continued", "--key", "pk"]], ids=["table", "bucket"])
+def test_separate_commands_import_exports_only_in_order(shared_cluster, command, tmp_path, monkeypatch, target):
+    monkeypatch.chdir(tmp_path)
+    client = BOTO_SESSION.client("dynamodb", **connection_options(shared_cluster))
+    bucket, *options = target
+
+    def create():
+        if not options:
+            client.create_table(**definition(TableName="continued"))
+
+    def load(export, *more, code=0):
+        return command("import", bucket, export, *options, *more, code=code)
+
+    create()
+    full, second = (
+        write_dynamodb_export(tmp_path, None, 1, a=1, b=1),
+        write_dynamodb_export(tmp_path, 1, 2, a=2, b=None),
+    )
+    third, fourth = write_dynamodb_export(tmp_path, 2, 3, a=3), write_dynamodb_export(tmp_path, 3, 4, a=4, c=4)
+    load(full)
+    assert "--allow-lost-rows" in load(third, code=1)["error"]
+    for export in (second, second, third):
+        load(export)
+    assert "--allow-lost-rows" in load(second, code=1)["error"]
+    if options:
+        command("put", bucket, "a", "a client's")
+    else:
+        client.update_table(TableName="continued", DeletionProtectionEnabled=False)
+        client.put_item(TableName="continued", Item=item(pk="a", n=500))
+    assert load(fourth, code=1)["rejected"] == 1
+    if not options:
+        assert client.get_item(TableName="continued", Key=item(pk="a"))["Item"] == item(pk="a", n=500)
+    load(fourth, "--overwrite")
+    load(second, "--allow-lost-rows")
+    load(third)
+    command("bucket", "delete", bucket, "--yes")
+    create()
+    assert "--allow-lost-rows" in load(fourth, code=1)["error"]
+    assert load(full)["imported"] == 2
 
 
 def test_replaced_rows_are_counted_across_batches_files_and_interruptions(

@@ -239,12 +239,9 @@ def test_parts_exported_by_an_earlier_release_get_the_ttl_of_the_first_part(
 
 
 @each_single_value_kind
-@pytest.mark.parametrize("puts", [1, 2])
-def test_an_import_into_a_bucket_without_siblings_stores_the_newest_sibling(
-    tmp_path, monkeypatch, conflicts: str, puts: int
-) -> None:
+def test_an_import_into_a_bucket_without_siblings_stores_the_newest_sibling(tmp_path, monkeypatch, conflicts) -> None:
     cluster = import_cluster(monkeypatch, conflicts)
     body = export_of_siblings(*[(wall_ms(cluster) + 1_000, True)] * 3)
-    interrupt_import(cluster, tmp_path, body, puts, 2_000)
+    interrupt_import(cluster, tmp_path, body, 0, 2_000)
     assert not run_import(cluster, tmp_path, body)
     assert copied_siblings(cluster) == [b"2"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -17,7 +18,9 @@ from quorate.cli.import_export import bulk_client, importer
 from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.exporter import Exporter
+from quorate.cli.import_export.imported_keys import open_imported_keys
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
+from quorate.cli.import_export.overwrite_guard import OverwriteGuard
 from quorate.cli.import_export.rows import ExportRows
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire.protocol import Command
@@ -65,14 +68,32 @@ def access_with(calls: Calls) -> ClusterAccess:
 
 
 def import_file(
-    folder: Path, body: bytes, sink: BucketSink, concurrency: int = 1, bucket_ttl: bool = False
+    folder: Path,
+    body: bytes,
+    sink: BucketSink,
+    concurrency: int = 1,
+    bucket_ttl: bool = False,
+    overwrites: bool | None = None,
+    keeps_siblings: bool = True,
 ) -> Progress:
-    """Import an export. A second call with the same `folder` resumes the first."""
+    """Import an export. A second call with the same `folder` resumes the first. If `overwrites` is None, the import
+    has no guard, as in a load."""
     wanted = Progress("b", None, fingerprint(io.BytesIO(body)), 0, 0)
     journal = Journal.open(folder / "journal", folder / "rejects", wanted)
     rows = ExportRows(io.BytesIO(body))
     rows.bucket_ttl = bucket_ttl
-    asyncio.run(importer.Importer(rows, sink, journal, RetryWindow(), concurrency).run())
+
+    async def run() -> None:
+        with ExitStack() as stack:
+            guard = None
+            if overwrites is not None:
+                copies = stack.enter_context(open_imported_keys(folder / "copies", "", await sink.epoch_id()))
+                guard = OverwriteGuard(sink, RetryWindow(), copies, await sink.properties(), overwrites)
+            await importer.Importer(
+                rows, sink, journal, RetryWindow(), concurrency, guard=guard, keeps_siblings=keeps_siblings
+            ).run()
+
+    asyncio.run(run())
     return journal.progress
 
 
@@ -107,15 +128,26 @@ def export_bucket(cluster: RedisCluster) -> bytes:
     return asyncio.run(lines())
 
 
+def _keeps_siblings(cluster: RedisCluster) -> bool:
+    return cluster.nodes[1].bucket_properties(b"c").conflicts == "siblings"
+
+
 def load_export(
     cluster: RedisCluster, folder: Path, body: bytes, calls: type[Calls] = Calls, last: int = 0, rejected: int = 0
 ) -> None:
     """Import into `c`. The import is killed after `last` replies."""
-    assert import_file(folder, body, sink_of(calls(cluster, last=last), b"c")).rejected == rejected
+    sink = sink_of(calls(cluster, last=last), b"c")
+    assert import_file(folder, body, sink, keeps_siblings=_keeps_siblings(cluster)).rejected == rejected
 
 
 def run_import(
-    cluster: RedisCluster, folder: Path, body: bytes, puts: int = -1, batch: int = 1, bucket_ttl: bool = False
+    cluster: RedisCluster,
+    folder: Path,
+    body: bytes,
+    puts: int = -1,
+    batch: int = 1,
+    bucket_ttl: bool = False,
+    overwrites: bool = True,
 ) -> int:
     """Import into `c`, and return the number of rejected rows. The import is killed before put number `puts`."""
     left = iter(range(puts, -1000, -1))
@@ -126,7 +158,9 @@ def run_import(
                 raise Killed
             return await super().put(*arguments)
 
-    return import_file(folder, body, Sink(access_with(Calls(cluster)), b"c"), batch, bucket_ttl).rejected
+    return import_file(
+        folder, body, Sink(access_with(Calls(cluster)), b"c"), batch, bucket_ttl, overwrites, _keeps_siblings(cluster)
+    ).rejected
 
 
 def interrupt_import(cluster: RedisCluster, folder: Path, body: bytes, puts: int, pause_ms: int, **options) -> None:

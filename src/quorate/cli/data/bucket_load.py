@@ -29,9 +29,10 @@ from quorate.cli.connections.bucket_sizes import losses_in_bucket
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.data.bucket_epochs import force_option, staged_replacement
 from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
-from quorate.cli.import_export.commands import concurrency_option, open_any_rows, patience_option
+from quorate.cli.import_export.commands import concurrency_option, patience_option
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.export_format import COLLECTION_TYPE_PREFIX
+from quorate.cli.import_export.file_import import open_any_rows
 from quorate.cli.import_export.importer import BATCH_BYTES_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.lost_rows import allow_lost_rows_option, show_notes
@@ -158,7 +159,7 @@ class _FileOpener:
                     rows = open_any_rows(file, source, self.key_field, self.layout, replaces_bucket=True)
                 else:
                     rows = self.table.rows_to_load(file, source, self.key_field)
-                show_notes(rows.notes)
+                show_notes(rows.notes, self.allow_lost_rows)
             except CallerError as error:
                 raise CallerError(f"{error}. {UNCHANGED_MESSAGE}") from None
             yield rows, size_of(source)
@@ -189,8 +190,17 @@ class _BucketLoader:
                     raise CallerError(f"{file}, line {first['line']}: {first['reason']}. {UNCHANGED_MESSAGE}")
                 bar(progress.offset, f"{file.name}: {progress.imported} rows")
 
+            properties = await self.patience.call(self.sink.properties)
             await Importer(
-                rows, self.sink, journal, self.patience, self.concurrency, on_progress, self.blocks.store, self.keys.add
+                rows,
+                self.sink,
+                journal,
+                self.patience,
+                self.concurrency,
+                on_progress,
+                self.blocks.store,
+                self.keys.add,
+                keeps_siblings=properties["conflicts"] == "siblings",
             ).run()
             return journal.progress.imported
 

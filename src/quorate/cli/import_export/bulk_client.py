@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -16,13 +16,15 @@ from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.connections.cluster_clock import clock_offset_ms
 from quorate.cli.connections.link import reply_error
 from quorate.cli.connections.tls import tls_context
+from quorate.cli.import_export.copies import NOT_OWN_REASON
 from quorate.cli.import_export.export_format import Value, read_value
 from quorate.client.asynchronous import Bucket
 from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import NO_SLOT, PASSWORD_ADVICE, TLS_ADVICE, Command, Safety, encode
 from quorate.data.typed.json_check import json_error
-from quorate.metadata.table_names import BUCKET_PREFIX
+from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY
+from quorate.values.versions.context_tokens import decode_context
 
 _LENGTH_COMMANDS_BY_TYPE = {
     "hash": b"HLEN",
@@ -31,9 +33,10 @@ _LENGTH_COMMANDS_BY_TYPE = {
     "sorted-set": b"ZCARD",
     "stream": b"XLEN",
 }
+_PROBED_KEY = b"quorate import"
 _MEMBERS_MISSING_TEXT = (
     "the key has fewer members than were imported: it has expired, or clients have removed members or replaced it. "
-    "Import the whole collection again to replace it"
+    "Import the whole collection again with --overwrite to replace it"
 )
 
 
@@ -132,6 +135,22 @@ class BucketSource:
         return list(await self.access.calls.execute(command, self.bucket, None) or ())
 
 
+class Held(NamedTuple):
+    """What a key holds. A value that follows the bucket's `ttl` has the expiry None."""
+
+    values: list[Value]
+    """Of a very large collection, only the first part."""
+    context: str | None
+    written_ms: int
+    next_part: tuple[bytes, int] | None = None
+    """The cursor of a collection's next part, and the number of members before it."""
+
+
+def _held_value(data: bytes, content_type: bytes, expires_ms: int, follows_bucket: int, before: int = 0) -> Value:
+    expiry = None if follows_bucket and expires_ms else expires_ms
+    return Value(data, content_type.decode("utf-8", "replace"), expiry, before)
+
+
 class BucketSink:
     """Writes imported rows to a bucket, or to the `staged` epoch that will later replace the bucket's keys."""
 
@@ -148,7 +167,7 @@ class BucketSink:
         If `value` is a later part of a collection, it is added to the key, and `context` is the first part's or empty.
         """
         if value.deletes:
-            return await self._send_delete(key, operation, age_ms)
+            return await self._send_delete(key, operation, context, age_ms)
         if not value.members_before:
             return await self._send_put(key, value, operation, context, age_ms)
         await self._put_part(key, value, context, is_retry=bool(age_ms))
@@ -164,20 +183,21 @@ class BucketSink:
         command = self._with_staged_epoch(_with_arguments(command, *_expiry_option(value.expires_ms)))
         if json_error(value.data, value.content_type):
             command = _with_arguments(command, b"IMPORT")
-        reply: bytes | list[Any] = await self._calls.execute(command, self._bucket, None)
-        if isinstance(reply, list):
-            # A `conflicts=none` bucket has refused a sibling, and remembers its id. Replace the value, with another id.
-            return await self._send_put(key, value, operation ^ 1, None, age_ms)
-        return reply.decode("ascii")
+        return await self._write(command)
 
-    async def _send_delete(self, key: bytes, operation: int, age_ms: float) -> str:
+    async def _send_delete(self, key: bytes, operation: int, context: str | None, age_ms: float) -> str:
         assert not self._staged_epoch, "a load rejects deletes"
-        command = commands.delete_command(self._bucket, key, operation, None, None, False)
+        command = commands.delete_command(self._bucket, key, operation, context, None, False)
         command.repeated = True
         command.age_ms = age_ms
         if self._bucket.startswith(BUCKET_PREFIX):
             command = _with_arguments(command, b"IMPORT")
-        reply: bytes = await self._calls.execute(command, self._bucket, None)
+        return await self._write(command)
+
+    async def _write(self, command: Command) -> str:
+        reply = await self._calls.execute(command, self._bucket, None)
+        if not isinstance(reply, bytes):  # In a `conflicts=none` bucket, the key has changed since the context.
+            raise CallerError(NOT_OWN_REASON)
         return reply.decode("ascii")
 
     async def _put_part(self, key: bytes, part: Value, context: str | None, is_retry: bool) -> None:
@@ -214,8 +234,38 @@ class BucketSink:
         if size < wanted:
             raise CallerError(_MEMBERS_MISSING_TEXT)
 
+    async def properties(self) -> dict[str, Any]:
+        return await Bucket(self._calls, self._bucket, None).properties()
+
     async def ttl_ms(self) -> int:
-        return 1000 * int((await Bucket(self._calls, self._bucket, None).properties())["ttl"])
+        return 1000 * int((await self.properties())["ttl"])
+
+    async def epoch_id(self) -> int:
+        """Return a number that changes when the bucket is deleted or replaced."""
+        # The hash of a key in its context includes the bucket's epoch.
+        return decode_context((await self.read(_PROBED_KEY)).context or "").key_hash
+
+    def is_table_description(self, key: bytes) -> bool:
+        return key == DESCRIPTION_KEY and self._bucket.startswith(BUCKET_PREFIX)
+
+    async def read(self, key: bytes) -> Held:
+        try:
+            command = commands.get_for_update_command(self._bucket, key)
+            token, rows, *_ = await self._calls.execute(command, self._bucket, None)
+        except CallerError as error:
+            if code_of(error) is not ReplyCode.COLLECTION_TOO_LARGE:
+                raise
+            return await self.read_part(key, b"", 0)
+        values = [_held_value(row[0], row[1], *row[3:5]) for row in rows]
+        return Held(values, token.decode("ascii"), max((row[2] for row in rows), default=0))
+
+    async def read_part(self, key: bytes, cursor: bytes, before: int) -> Held:
+        command = _key_command(b"KV.GETPART", self._bucket, key, list, cursor, b"LIFETIMES")
+        if not (part := await self._calls.execute(command, self._bucket, None)):
+            return Held([], None, 0)
+        data, content_type, expires_ms, members, cursor, follows_bucket, written_ms, *_ = part
+        value = _held_value(data, content_type, expires_ms, follows_bucket, before)
+        return Held([value], None, written_ms, (cursor, before + members) if cursor else None)
 
     async def exists(self, key: bytes) -> bool:
         if self._staged_epoch:

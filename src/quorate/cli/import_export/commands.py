@@ -5,27 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import time
-from collections.abc import Callable, Iterator
-from itertools import islice
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
 import click
 from xxhash import xxh32_hexdigest
 
-from quorate._platform import names_descriptor, names_stdout
-from quorate.base.errors import CallerError, Unavailable
-from quorate.base.plain_text import printable
+from quorate._platform import names_stdout
+from quorate.base.errors import CallerError
 from quorate.cli.common.options import Duration, LocalPath, bucket_bytes
 from quorate.cli.common.retry import RETRY_S_DEFAULT, RetryWindow
-from quorate.cli.connections.bucket_sizes import fetch_sizes
-from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.connections.size_limits import warn_about_limits
-from quorate.cli.exit_codes import ERROR, OK, NotFound
-from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
+from quorate.cli.connections.link import node_options
+from quorate.cli.exit_codes import OK, NotFound
 from quorate.cli.import_export.csv_header import Layout
-from quorate.cli.import_export.dynamodb_items import open_items
 from quorate.cli.import_export.exporter import (
     check_empty_export,
     compressor_for,
@@ -33,41 +26,26 @@ from quorate.cli.import_export.exporter import (
     is_stream,
     open_output,
 )
-from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
+from quorate.cli.import_export.file_import import FileChoices, import_file
+from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX
 from quorate.cli.import_export.journal import (
-    REJECTS_SHOWN_MAX,
     ImportSettings,
-    Journal,
-    Progress,
     RedisTls,
-    check_output_paths,
-    fingerprint,
 )
-from quorate.cli.import_export.lost_rows import allow_lost_rows_option, show_notes
+from quorate.cli.import_export.lost_rows import allow_lost_rows_option
 from quorate.cli.import_export.redis.import_options import RedisOptions, redis_options
 from quorate.cli.import_export.redis_files import refuse_redis_files
-from quorate.cli.import_export.repeated_keys import RepeatedKeys, Repeats
-from quorate.cli.import_export.rows import ExportRows, Rows, open_rows
 from quorate.cli.import_export.s3 import PathOrS3, download_temporarily, upload_on_exit
 from quorate.cli.import_export.saved_files import (
     STDIN,
-    input_files_of,
     layout_options,
-    open_import_file,
-    size_of,
 )
-from quorate.cli.import_export.table_rows import TableTarget, refuse_types, renew_streams
-from quorate.cli.output.tables import progress_bar, show_message
 from quorate.cli.selection.cluster_keys import key_filter
 from quorate.cli.selection.options import KeyOptions, key_options
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
 
 REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")
-_NO_TTL_WARNING = (
-    "The bucket has no ttl, so values that had their bucket's ttl keep their expiry, and writes will not renew it. To "
-    "avoid that, set the ttl and import again"
-)
 _PEM_FILE = LocalPath(exists=True, dir_okay=False)
 
 concurrency_option = click.option(
@@ -154,12 +132,14 @@ def import_command(
     URL is redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://… for TLS. The password may also be in
     REDISCLI_AUTH. The copy is compared with Redis at the end. Run it again to copy what has changed since. Or
     add --follow to keep copying changes: then stop Redis's writers, and press Ctrl-C to finish. The import
-    fails if Redis evicts keys, or is a replica that has lost its primary. It leaves keys that clients have written to
-    Quorate, and then exits with 1.
+    fails if Redis evicts keys, or is a replica that has lost its primary.
 
-    A value of FILE replaces what its key holds, and siblings are added to it. Run the same command again to resume an
-    interrupted import. Rows that cannot be stored are reported with their line numbers, and the exit code is then 1.
-    If rows have the same key, or FILE may be incomplete, nothing is stored unless you add --allow-lost-rows.
+    An import replaces only what imports have written, unless you add --overwrite. It leaves keys that clients have
+    written or deleted, and then exits with 1.
+
+    Run the same command again to resume an interrupted import. Rows that cannot be stored are reported with their line
+    numbers, and the exit code is then 1. If rows have the same key, FILE may be incomplete, or a DynamoDB export does
+    not continue the last one, nothing is stored unless you add --allow-lost-rows.
     """
     key_field, layout, bucket_ttl = [options.pop(name) for name in ("key_field", "layout", "bucket_ttl")]
     allow_lost_rows = options.pop("allow_lost_rows")
@@ -171,15 +151,15 @@ def import_command(
         from quorate.cli.import_export.redis.migration import import_redis  # noqa: PLC0415 - it loads ssl
 
         return import_redis(bucket, tls, settings, from_redis, as_json)
-    if from_redis != RedisOptions():
-        raise click.UsageError("--follow, --bucket, --prefix, --rate and --overwrite need a Redis URL. Remove them")
+    if from_redis != RedisOptions(overwrites=from_redis.overwrites):
+        raise click.UsageError("--follow, --bucket, --prefix and --rate need a Redis URL. Remove them")
     if any(tls):
         raise click.UsageError("the options for Redis's TLS apply only to an import from a Redis URL. Remove them")
     if file != STDIN and not isinstance(file, ObjectStore):
         refuse_redis_files(file or Path(bucket))
     if file is None:
         raise click.UsageError("give BUCKET and FILE, or a URL such as redis://127.0.0.1:6379")
-    name = bucket_bytes(bucket)
+    bucket_bytes(bucket)  # Refuse an invalid name before the download.
     if isinstance(file, ObjectStore):
         # Hash the URL, because objects in different folders may have the same name.
         url_hash = xxh32_hexdigest(str(file).encode())
@@ -187,123 +167,8 @@ def import_command(
         # Keep the journal outside the temporary folder, which will be gone when the import is resumed.
         journal_path, rejects_path = settings.journal_and_report_paths(Path(f"{file.name}.{url_hash}"))
         settings = settings._replace(journal_path=journal_path, rejects_path=rejects_path)
-    table = bucket.removeprefix(BUCKET_PREFIX.decode())
-    with open_import_file(file, layout, key_field, table, allow_lost_rows) as source:
-        if name.startswith(BUCKET_PREFIX):
-            rows = TableTarget(name, settings.cluster).rows_to_add(file, source, key_field, layout)
-        else:
-            rows = open_any_rows(file, source, key_field, layout)
-        show_notes(rows.notes)
-        return _import_rows(rows, file, source, bucket, key_field, bucket_ttl, allow_lost_rows, settings, as_json)
-
-
-def open_any_rows(
-    file: Path, source: BinaryIO, key_field: str | None, layout: Layout, replaces_bucket: bool = False
-) -> Rows:
-    """Detect the format of `source`, and return a reader of its rows for an ordinary bucket. Raises `CallerError`."""
-    refuse_types(layout)
-    return open_items(source, key_field, replaces_bucket) or open_rows(file, source, key_field, layout)
-
-
-def _import_rows(
-    rows: Rows,
-    file: Path,
-    source: BinaryIO,
-    bucket: str,
-    key_field: str | None,
-    bucket_ttl: bool | None,
-    allow_lost_rows: bool,
-    settings: ImportSettings,
-    as_json: bool,
-) -> int:
-    cluster, concurrency, patience_s, restart, *_ = settings
-    journal_path, rejects_path = settings.journal_and_report_paths(_journal_base_path(file))
-    check_output_paths(journal_path, rejects_path, input_files_of(file))
-    name, patience, began = bucket_bytes(bucket), RetryWindow(patience_s), time.monotonic()
-    if isinstance(rows, ExportRows):
-        rows.bucket_ttl = not rows.has_expiries() if bucket_ttl is None else bucket_ttl
-    start = (rows.offset, rows.line)
-
-    async def run() -> Journal:
-        wanted = Progress(bucket, key_field, fingerprint(source), *start)
-        async with ClusterAccess(*cluster, patience.attempt_ms) as access:
-            wanted.cluster_id = access.calls.cluster_id
-            journal = Journal.open(journal_path, rejects_path, wanted, restart, fingerprint(source, format_1=True))
-            if isinstance(rows, ExportRows) and rows.bucket_ttl and bucket_ttl is None:
-                await _announce_ttl(access, name, file)
-            await asyncio.to_thread(warn_about_limits, cluster, [name], size_of(source))
-            if journal.progress is not wanted:
-                show_message(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
-            else:
-                await asyncio.to_thread(_warn_of_present_keys, cluster, name)
-            with _import_progress_bar(size_of(source)) as on_progress, _report_progress_on_error(journal):
-                sink = BucketSink(access, name)
-                importer = Importer(rows, sink, journal, patience, concurrency, on_progress)
-                await importer.run()
-            if importer.lacks_ttl:
-                click.echo(_NO_TTL_WARNING, err=True)
-        return journal
-
-    with contextlib.closing(RepeatedKeys()) as keys:
-        keys.add(rows)
-        rows.seek(*start)
-        repeats = keys.count(None if name.startswith(BUCKET_PREFIX) or isinstance(rows, ExportRows) else key_field)
-        show_notes([repeats.note], allow_lost_rows)
-        journal = asyncio.run(run())
-        progress = journal.progress
-        if repeats.replaced and progress.rejected:
-            keys.leave_out(journal.rejected_lines())
-            repeats = keys.count(None)
-    if isinstance(rows, ExportRows):
-        renew_streams([name], cluster)
-    journal_path.unlink(missing_ok=True)
-    _print_import_summary(progress, repeats, time.monotonic() - began, patience.retries, rejects_path, as_json)
-    return ERROR if progress.rejected else OK
-
-
-def _warn_of_present_keys(cluster: Cluster, bucket: bytes) -> None:
-    """Warn without a question, because importing several files into one bucket is routine."""
-    with contextlib.suppress(Unavailable), cluster.link() as link:
-        for size in fetch_sizes(link, bucket)[0].values():
-            if size.keys > 1 or not bucket.startswith(BUCKET_PREFIX):  # An empty table has its description.
-                click.echo(f"warning: the bucket has {size}. Rows with the same keys overwrite them", err=True)
-
-
-def _journal_base_path(file: Path) -> Path:
-    """Return the path from which the names of the journal and the rejects file are derived. For a pipe, that is
-    "stdin"."""
-    if file == STDIN or names_descriptor(file) or not (file.is_file() or file.is_dir()):
-        return Path("stdin")
-    return file.resolve() if file.is_dir() else file
-
-
-async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> None:
-    """Warn that the values of `file` will get the bucket's `ttl`, if it has one."""
-    # Ignore errors here: the import itself will find and report them.
-    with contextlib.suppress(CallerError, Unavailable):
-        if ttl := (await access.bucket(bucket).properties())["ttl"]:
-            show_message(
-                f"{file} has no expiries, so its values get the bucket's ttl of {ttl} s. To keep them forever, import "
-                "with --no-bucket-ttl",
-                err=True,
-            )
-
-
-@contextlib.contextmanager
-def _report_progress_on_error(journal: Journal) -> Iterator[None]:
-    try:
-        yield
-    except (Unavailable, CallerError) as error:
-        if journal.is_discarded:
-            raise
-        raise type(error)(f"{error}\n{_resume_advice(journal.progress)}") from None
-    except asyncio.CancelledError:
-        click.echo(_resume_advice(journal.progress), err=True)
-        raise
-
-
-def _resume_advice(progress: Progress) -> str:
-    return f"{progress.imported} rows are stored, up to line {progress.line}. Run the same command again to resume"
+    choices = FileChoices(key_field, layout, bucket_ttl, allow_lost_rows, from_redis.overwrites)
+    return import_file(bucket, file, choices, settings, as_json)
 
 
 class _ExportFile(PathOrS3):
@@ -356,7 +221,7 @@ def export_command(
 
     FILE appears when it is complete. Clients can go on writing: the export has all of a transaction's writes to BUCKET,
     or none. For S3, and for stdout or a compressed FILE if conflicts=none, it is first written to TMPDIR. A name that
-    ends with .gz, .bz2 or .xz is compressed, and that of another format, such as .csv, is refused.
+    ends with .gz, .bz2, .xz or .zst is compressed, and that of another format, such as .csv, is refused.
 
     --prefix, --key, --keys-from and --written-between narrow each other. The last selects keys by their last write.
 
@@ -409,49 +274,3 @@ def export_command(
     else:
         click.echo(f"exported {count} keys", err=True)
     return OK
-
-
-@contextlib.contextmanager
-def _import_progress_bar(total_bytes: int) -> Iterator[Callable[[Progress], None]]:
-    began: list[Any] = []
-    with progress_bar(total_bytes, time_left=True) as show_bar:
-
-        def show(progress: Progress) -> None:
-            began[:] = began or [time.monotonic(), progress.imported]
-            rate = (progress.imported - began[1]) / max(time.monotonic() - began[0], 0.001)
-            text = f"{progress.imported} rows, {rate:.0f}/s"
-            text += f", {progress.rejected} rejected" if progress.rejected else ""
-            show_bar(progress.offset, text)
-
-        yield show
-
-
-def _print_import_summary(
-    progress: Progress, repeats: Repeats, seconds: float, retries: int, rejects_path: Path, as_json: bool
-) -> None:
-    if not (progress.imported or progress.rejected):
-        click.echo("warning: the file has no rows, so nothing was imported", err=True)
-    if as_json:
-        document = {
-            "imported": progress.imported,
-            "rejected": progress.rejected,
-            "replaced": repeats.replaced,
-            "deleted": progress.deleted,
-            "rejects_file": str(rejects_path) if progress.rejected else None,
-            "lines": progress.line,
-            "retries": retries,
-            "seconds": round(seconds, 3),
-        }
-        click.echo(json.dumps(document))
-        return
-    click.echo(f"imported {progress.imported} rows from {progress.line} lines in {seconds:.1f} s ({retries} retries)")
-    if progress.deleted:
-        click.echo(f"{progress.deleted} of these rows are deletes")
-    if progress.rejected:
-        show_message(f"{progress.rejected} rows cannot be stored. {rejects_path} lists them:", err=True)
-        with rejects_path.open("rb") as file:
-            for line in islice(file, REJECTS_SHOWN_MAX):
-                row = json.loads(line)
-                click.echo(f"  line {row['line']}: {printable(row['reason'])}", err=True)
-        if progress.rejected > REJECTS_SHOWN_MAX:
-            click.echo(f"  … and {progress.rejected - REJECTS_SHOWN_MAX} more", err=True)

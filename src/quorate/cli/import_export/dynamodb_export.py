@@ -26,6 +26,7 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MIB
+from quorate.cli.import_export.export_periods import Period
 from quorate.cli.import_export.lost_rows import LostRows, Note
 
 SUMMARY_MANIFEST: Final = "manifest-summary.json"
@@ -90,6 +91,13 @@ def files_of(path: Path) -> list[Path]:
     return files
 
 
+def period_of(path: Path) -> Period | None:
+    """The time that the exports at `path` cover, or None if their manifests do not say. Raises `CallerError`."""
+    summaries = [export.summary for export in _find_exports(path)]
+    ends = [summary.end for summary in summaries if summary.end]
+    return Period(summaries[0].table_id, summaries[0].export_from_time, ends) if ends else None
+
+
 def write_items(path: Path, out: BinaryIO) -> list[Note]:
     """Write all rows of the exports at `path`, and return notes for the user. Raises `CallerError`, `OSError`."""
     exports = _find_exports(path)
@@ -105,8 +113,6 @@ def write_items(path: Path, out: BinaryIO) -> list[Note]:
         for earlier, later in pairwise(exports)
         if later.summary.export_from_time != earlier.summary.end
     ]
-    if start := exports[0].summary.export_from_time:
-        notes.append(f"This export has only the changes since {start.isoformat()}. Earlier exports must come first")
     if end := exports[-1].summary.end:
         notes.append(f"The next incremental export must begin at {end.isoformat()}")
     return notes

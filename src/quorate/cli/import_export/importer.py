@@ -1,6 +1,7 @@
 """Imports a file in batches. After each batch is stored, the import can resume from the end of that batch.
 
-- A row replaces what its key holds. Of several rows with one key, the last one that the cluster accepts wins.
+- A row replaces what its key holds, if `overwrite_guard` allows that. Of several rows with one key, the last one that
+  the cluster accepts wins.
 - Siblings are put in order, each with a later timestamp than the one before.
 - Each put's operation id is derived from the import and the row's position. So a row that is sent again is a retry, and
   does not replace what clients have written since. If the cluster cannot tell whether such a row was stored, its key
@@ -24,15 +25,19 @@ from math import inf
 from msgspec.structs import replace
 
 from quorate.base.errors import BucketFull, CallerError, Forbidden, OutcomeUnknown
-from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
+from quorate.base.limits import CLOCK_TOLERANCE_MS, MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.import_export.bulk_client import BucketSink
-from quorate.cli.import_export.export_format import COLLECTION_TYPE_PREFIX, Value, split_in_two
+from quorate.cli.import_export.copies import NOT_OWN_REASON
+from quorate.cli.import_export.export_format import Value, split_in_two
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
+from quorate.cli.import_export.overwrite_guard import Holding, OverwriteGuard
 from quorate.cli.import_export.rows import Rejected, Row, Rows
+from quorate.cli.import_export.value_digests import has_expired, is_collection
 from quorate.dynamo.versions.record import Context
 from quorate.values.elements.changes import NOT_CONTINUED_ERROR
+from quorate.values.requests import AGE_MAX_MS
 from quorate.values.versions.context_tokens import decode_context, encode_context
 
 CONCURRENCY_DEFAULT = 64
@@ -71,6 +76,10 @@ class Importer:
     on_progress: Callable[[Progress], None] = lambda progress: None
     in_bulk: BulkStore | None = None
     on_batch: Callable[[list[Row | Rejected]], None] = lambda batch: None
+    guard: OverwriteGuard | None = None
+    """None if no client can write the keys, as in a load."""
+    keeps_siblings: bool = True
+    """False if the bucket has `conflicts=lww` or `none`."""
 
     def __post_init__(self) -> None:
         self._sent_line, self._sent_ms = self.journal.progress.sent_line, self.journal.progress.sent_ms
@@ -156,12 +165,16 @@ class Importer:
                 by_key.setdefault(row.key, []).append(row)
         keys, first = iter(by_key.values()), self.journal.progress.first_part
         self._first_parts = {first.key: first} if first else {}
+        if self.guard:
+            self.guard.begin_batch(by_key)
         try:
             async with asyncio.TaskGroup() as group:
                 for _ in range(min(self.concurrency, len(by_key))):
                     group.create_task(self._store_last_row_of_each_key(keys, rejected))
         except ExceptionGroup as problems:
             raise problems.exceptions[0] from None
+        if self.guard:
+            self.guard.end_batch()
         return sorted(rejected, key=lambda row: row.line)
 
     async def _store_last_row_of_each_key(self, keys: Iterable[list[Row]], rejected: list[Rejected]) -> None:
@@ -173,7 +186,7 @@ class Importer:
                 if row.values[0].members_before:
                     parts.insert(0, row)
                     continue
-                result = await _put_or_reject(self._put_first_row, row, rejected)
+                result = await _put_or_reject(self._replace_key, row, rejected)
                 begun = self._first_part_of(row, result)
                 last_begun = last_begun or begun
                 if not isinstance(result, CallerError):
@@ -184,8 +197,11 @@ class Importer:
             # If the collection's first part was in another file, append the later parts to the key's current value.
             self._first_parts[key] = first or self._first_part_of(rows[0])
             for part in parts:
-                if isinstance(await _put_or_reject(self._put_later_part, part, rejected), Exception):
+                put = self._put_later_part if first or part is not parts[0] else self._extend_key
+                if isinstance(await _put_or_reject(put, part, rejected), Exception):
                     self._first_parts[key] = replace(self._first_parts[key], is_rejected=True)
+                elif self.guard:
+                    self.guard.note(part, self.journal.progress.sent_ms)
             if last_begun and last_begun.is_rejected:
                 # The key's last collection was rejected, so the next batch must reject its remaining parts too, even if
                 # an earlier row of the key was stored instead.
@@ -197,13 +213,62 @@ class Importer:
         is_rejected, context = (False, result) if isinstance(result, str) else (True, "")
         return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self.journal.progress.sent_ms, context)
 
-    async def _put_first_row(self, row: Row) -> str:
-        """Store a row that replaces its key. Return the context for later parts, or "" if it is no collection."""
-        if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPE_PREFIX):
-            context = await self._put_part(row, self._first_part_of(row))
+    async def _replace_key(self, row: Row) -> str:
+        """Like `_put_first_row`, but raise `CallerError` instead of replacing a client's write."""
+        row = self._with_kept_values(row)
+        if self.guard is None:
+            return await self._put_first_row(row, _unguarded_context(row))
+        context = ""
+        finding = await self.guard.check(row, row.line <= self._sent_line)
+        if finding.holding is Holding.REPLACEABLE:
+            context = await self._put_first_row(row, finding.context)
+        elif finding.holding is Holding.CLIENTS_WRITE:
+            if not await self._is_harmless_retry(row, finding.written_ms):
+                raise CallerError(NOT_OWN_REASON)
+            context = await self._put_first_row(row, _unguarded_context(row))
+        self.guard.note(row, self.journal.progress.sent_ms)
+        return context
+
+    def _with_kept_values(self, row: Row) -> Row:
+        """If the bucket keeps no siblings, leave only the latest. Each further put could replace a client's write."""
+        if self.keeps_siblings or len(row.values) == 1:
+            return row
+        live = [value for value in row.values if not has_expired(value, self.sink.now_ms())]
+        return replace(row, values=(live or row.values)[-1:])
+
+    async def _extend_key(self, row: Row) -> str:
+        """Store a later part of a collection whose first part was in another file."""
+        if self.guard:
+            finding = await self.guard.check(row, row.line <= self._sent_line)
+            if finding.holding is Holding.CLIENTS_WRITE and not await self._is_harmless_retry(row, finding.written_ms):
+                raise CallerError(NOT_OWN_REASON)
+        return await self._put_later_part(row)
+
+    async def _is_harmless_retry(self, row: Row, written_ms: int) -> bool:
+        """True if an interrupted run may have stored `row`, and sending it again cannot replace what its key holds."""
+        if row.line > self._sent_line:
+            return False
+        if is_collection(row.values[0]):
+            # Nodes do not apply the retry of a collection to a key that was written after the first attempt.
+            return written_ms >= self._sent_ms - CLOCK_TOLERANCE_MS
+        now_ms = self.sink.now_ms()
+        index = next((at for at, value in enumerate(row.values) if not has_expired(value, now_ms)), 0)
+        operation = operation_id(self.journal.progress.run, row.line, index)
+        try:
+            # Nodes confirm a retry of this age if they have applied it, and never apply it otherwise.
+            await self._put_value(row, row.values[index], operation, _unguarded_context(row), AGE_MAX_MS)
+        except _RowInDoubt:
+            return False
+        return True
+
+    async def _put_first_row(self, row: Row, context: str | None = None) -> str:
+        """Store a row that replaces its key, or only the plain values in `context`. Return the context for later parts,
+        or "" if the row is no collection."""
+        if len(row.values) == 1 and is_collection(row.values[0]):
+            after = await self._put_part(row, self._first_part_of(row))
             has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_absent(row.key)
-            return _FIELDS_EXPIRED_CONTEXT if has_ended else context
-        await self._put_row(row)
+            return _FIELDS_EXPIRED_CONTEXT if has_ended else after
+        await self._put_row(row, context)
         return ""
 
     async def _put_later_part(self, row: Row) -> str:
@@ -245,17 +310,16 @@ class Importer:
         await self._put_in_halves(row, divided[1], after if context is None else context)
         return after
 
-    async def _put_row(self, row: Row) -> None:
+    async def _put_row(self, row: Row, context: str | None) -> None:
         now_ms, progress = self.sink.now_ms(), self.journal.progress
-        context = "" if len(row.values) > 1 else None
         may_have_ended = False
         for index, value in enumerate(row.values):
-            if value.expires_ms and value.expires_ms <= now_ms:
+            if has_expired(value, now_ms):
                 continue
             if value.expires_ms is None and may_have_ended and await self._is_absent(row.key):
                 continue
             after = await self._put_value(row, value, operation_id(progress.run, row.line, index), context)
-            if context is not None:
+            if len(row.values) > 1:
                 context = context_timed_after(after)
             if value.expires_ms is None and self._ttl_ms:
                 may_have_ended = self.sink.now_ms() >= progress.sent_ms + self._ttl_ms
@@ -263,7 +327,7 @@ class Importer:
     async def _is_absent(self, key: bytes) -> bool:
         return not await self.patience.call(partial(self.sink.exists, key))
 
-    async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
+    async def _put_value(self, row: Row, value: Value, operation: int, context: str | None, age_min_ms: int = 1) -> str:
         # Rows that an interrupted run may have sent are retries. If the row just after them continues a collection, it
         # is sent as a retry too, so that it gets the same checks.
         sent_ms: float = self._sent_ms if row.line <= self._sent_line + bool(value.members_before) else 0
@@ -271,7 +335,7 @@ class Importer:
         async def attempt() -> str | None:
             nonlocal sent_ms
             now_ms = self.sink.now_ms()
-            age_ms = max(1.0, now_ms - sent_ms) if sent_ms else 0
+            age_ms = max(age_min_ms, now_ms - sent_ms) if sent_ms else 0
             try:
                 return await self.sink.put(row.key, value, operation, context, age_ms)
             except OutcomeUnknown as error:
@@ -298,6 +362,11 @@ async def _put_or_reject(put: Callable[[Row], Awaitable[str]], row: Row, rejecte
     except (CallerError, _RowInDoubt) as error:
         rejected.append(_make_rejection(row, str(error)))
         return error
+
+
+def _unguarded_context(row: Row) -> str | None:
+    """A single value replaces everything. Siblings replace nothing, or a retry of the first would remove the others."""
+    return "" if len(row.values) > 1 else None
 
 
 def _depends_on_ttl(row: Row | Rejected) -> bool:

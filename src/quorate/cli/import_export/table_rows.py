@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
@@ -35,23 +35,27 @@ from quorate.cli.import_export.dynamodb_items import (
     write_in,
 )
 from quorate.cli.import_export.export_format import DELETION, JSON_TYPE, Value
+from quorate.cli.import_export.export_periods import Position
 from quorate.cli.import_export.row_keys import key_fields
 from quorate.cli.import_export.rows import CsvRows, ExportRows, LineRows, Row, Rows, is_csv, open_export
 from quorate.data.tables import limits
 from quorate.data.tables.numbers import canonical_number
-from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, check_size
+from quorate.data.tables.table import DESCRIPTION_KEY, Table, check_size
 from quorate.data.tables.values import SCALAR_TYPES
 from quorate.interface.calls.buckets import ShowBucket
 from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
 _decode_json_row: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
-_STREAM_RENEWAL_ATTEMPTS: Final = 20
+_UPDATE_ATTEMPTS_MAX: Final = 20
+IMPORTED_EXPORT_SETTING: Final = "ImportedExport"
+"""The setting that holds a table's `Position`. Nodes of every release keep settings that they do not know."""
 
 
 class TableTarget:
     """The DynamoDB table in `bucket`, as the target of an import. Raises `Unavailable` if no node answers."""
 
     def __init__(self, bucket: bytes, cluster: Cluster) -> None:
+        self._cluster, self._bucket_bytes = cluster, bucket
         self._bucket = bucket.decode(errors="replace")
         self._table_name = bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace")
         with cluster.link() as link:
@@ -95,6 +99,19 @@ class TableTarget:
             )
         self._exported_table(export)
         return export
+
+    def position(self) -> Position | None:
+        """How far DynamoDB's exports have been imported into the table."""
+        stored = self._table and self._table.settings.get(IMPORTED_EXPORT_SETTING)
+        return msgspec.convert(stored, Position) if stored else None
+
+    def record_position(self, position: Position) -> None:
+        def with_position(table: Table) -> Table | None:
+            if self._table is None or table.id != self._table.id or table.deleting:
+                raise CallerError(f"table '{self._table_name}' was deleted during the import")
+            return replace(table, settings=table.settings | {IMPORTED_EXPORT_SETTING: msgspec.to_builtins(position)})
+
+        _update_description(self._cluster, self._bucket_bytes, with_position, "the export's end could not be recorded")
 
     def _check_export_to_add(self, export: ExportRows) -> None:
         exported = self._exported_table(export)
@@ -248,33 +265,41 @@ def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -
     """
     for bucket in buckets:
         if bucket.startswith(BUCKET_PREFIX):
-            with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
-                if not any(_renew_stream(link, bucket, staged) for _ in range(_STREAM_RENEWAL_ATTEMPTS)):
-                    raise Unavailable(
-                        "the table was loaded, but its stream could not be replaced, because clients keep changing "
-                        "the table. Try again"
-                    )
+            _update_description(cluster, bucket, _with_new_stream, "its stream could not be replaced", staged)
 
 
-def _renew_stream(link: Link, bucket: bytes, staged: int) -> bool:
-    """Give the table in `bucket` a new stream. Return False if a client changed the table's description
-    concurrently."""
+def _update_description(
+    cluster: Cluster, bucket: bytes, change: Callable[[Table], Table | None], failure: str, staged: int = 0
+) -> None:
+    """Store what `change` returns for the table in `bucket`, unless that is None."""
+    with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
+        if not any(_try_update(link, bucket, change, staged) for _ in range(_UPDATE_ATTEMPTS_MAX)):
+            raise Unavailable(
+                f"the table was loaded, but {failure}, because clients keep changing the table. Try again"
+            )
+
+
+def _try_update(link: Link, bucket: bytes, change: Callable[[Table], Table | None], staged: int) -> bool:
+    """Return False if a client changed the table's description concurrently."""
     name = canonical_name(bucket, DESCRIPTION_KEY)
     options: list[bytes | str | int] = ["TIMEOUT", REQUEST_TIMEOUT_MAX_MS]
     if staged:
         options += ["STAGED", staged]
     context, siblings, *_ = link.command("KV.GET", name, *options)
     table = decode_table(siblings[-1][0]) if siblings else None
-    if table is None or table.stream is None:
+    if table is None or (changed := change(table)) is None:
         return True
     if not staged and link.call(ShowBucket(bucket)).uses_consensus:
         options += ["IF", context]
-    description = msgspec.json.encode(_with_new_stream(table, table.stream))
-    reply = link.command("KV.PUT", name, description, "TYPE", JSON_TYPE, "TTL", 0, *options, write=True)
+    reply = link.command(
+        "KV.PUT", name, msgspec.json.encode(changed), "TYPE", JSON_TYPE, "TTL", 0, *options, write=True
+    )
     return not isinstance(reply, list)
 
 
-def _with_new_stream(table: Table, old: Stream) -> Table:
+def _with_new_stream(table: Table) -> Table | None:
+    if (old := table.stream) is None:
+        return None
     now_ms = max(int(time.time() * 1000), old.created_ms + 1)
     kept = [stream for stream in table.streams[:-1] if stream.is_kept(now_ms)]
     streams = (*kept, replace(old, disabled_ms=now_ms), replace(old, created_ms=now_ms))

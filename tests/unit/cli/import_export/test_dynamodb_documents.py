@@ -9,9 +9,9 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.cli.import_export import json_stream
-from quorate.cli.import_export.commands import open_any_rows
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_items import checked_attributes
+from quorate.cli.import_export.file_import import open_any_rows
 from quorate.cli.import_export.rows import Rejected
 from quorate.cli.import_export.saved_files import open_import_file
 from tests.support.clusters.table_cluster import item

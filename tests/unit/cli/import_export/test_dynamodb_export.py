@@ -6,11 +6,15 @@ import gzip
 import hashlib
 import json
 from base64 import b64encode
+from datetime import datetime
+from itertools import pairwise
 
 import pytest
 
 from quorate.base.errors import CallerError
 from quorate.cli.import_export.csv_header import Layout
+from quorate.cli.import_export.dynamodb_export import period_of
+from quorate.cli.import_export.export_periods import Position, check_continuity
 from quorate.cli.import_export.saved_files import open_import_file
 
 ITEM_LINES = [b'{"Item":{"id":{"N":"%d"}}}' % number for number in range(3)]
@@ -107,6 +111,35 @@ def test_incremental_exports_follow_the_full_export_in_order_and_without_a_gap(t
     write_changes(tmp_path / "c", 4, 5, tableId="another")
     with pytest.raises(CallerError, match="4 DynamoDB exports"):
         read_export_lines(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("hours", "problem"),
+    [
+        ((4, 5), None),
+        ((3, 4), None),
+        ((None, 4), None),
+        ((None, 2, 4, 6), None),
+        ((5, 6), "missing"),
+        ((3, 5), "overlap"),
+        ((2, 3), "undo"),
+        ((None, 3), "undo"),
+        ((None, 5), "lacks the deletes"),
+        ((None, 3, 5), "lacks the deletes"),
+    ],
+    ids=str,
+)
+def test_exports_must_continue_or_repeat_the_last_imported_one(tmp_path, hours, problem):
+    for first, last in pairwise(hours):
+        if first is None:
+            write_export(tmp_path / "full", exportTime=time_of(last))
+        else:
+            write_changes(tmp_path / str(last), first, last)
+    period, end = period_of(tmp_path), datetime.fromisoformat(time_of(4))
+    note = check_continuity(period, Position(None, end))
+    assert problem in note.reason if problem else not note
+    for unrelated in (None, Position("another table", end)):
+        assert bool(check_continuity(period, unrelated)) == (hours[0] is not None)
 
 
 def test_exports_are_found_at_any_depth_and_an_unfinished_one_is_refused(tmp_path):

@@ -10,10 +10,10 @@ from unittest.mock import Mock
 import pytest
 
 from quorate.base.errors import CallerError
+from quorate.cli.import_export.copies import NO_VALUE, State
 from quorate.cli.import_export.redis import change_feed, console, import_options
 from quorate.cli.import_export.redis.import_journal import Position, open_journal
 from quorate.cli.import_export.redis.import_options import NameSelection, RateLimit
-from quorate.cli.import_export.redis.states import NO_VALUE, State
 from quorate.server.directory.json_files import write_document
 
 

@@ -6,9 +6,7 @@ its own copies, without touching keys that clients have written.
 
 from __future__ import annotations
 
-import json
 import random
-import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 from operator import itemgetter
@@ -16,26 +14,24 @@ from pathlib import Path
 from typing import Final
 
 from quorate.base.databases import DATABASES
-from quorate.cli.import_export.redis.states import NO_VALUE, State
+from quorate.cli.import_export.copies import COPIES_TABLE, Copies, Recorded, State
 
 Batch = tuple[int, list[bytes]]
 """A database, and some of its keys."""
-Recorded = dict[bytes, State | None]
-"""The state of each key's copy. None if the copy has not been read since it was written."""
 
-_SCHEMA: Final = """
+_SCHEMA: Final = f"""
     PRAGMA locking_mode = EXCLUSIVE;
     PRAGMA main.journal_mode = WAL;
     PRAGMA main.synchronous = FULL;
     BEGIN EXCLUSIVE;
-    CREATE TABLE IF NOT EXISTS copies (db INTEGER, key BLOB, state TEXT, UNIQUE (db, key));
+    {COPIES_TABLE};
     CREATE TABLE IF NOT EXISTS former (db INTEGER, key BLOB, state TEXT, PRIMARY KEY (db, key)) WITHOUT ROWID;
     CREATE TEMP TABLE unsettled (db INTEGER, key BLOB, problem TEXT, PRIMARY KEY (db, key)) WITHOUT ROWID;
     COMMIT;
 """
 
 
-class CopiedKeys:
+class CopiedKeys(Copies):
     """Locks its file until `close`. Raises `sqlite3.Error`.
 
     *Former* copies are from before `--restart`. They may be replaced, but are never deleted, because Redis may have
@@ -43,12 +39,7 @@ class CopiedKeys:
     """
 
     def __init__(self, path: Path) -> None:
-        self._database = sqlite3.connect(path, timeout=0)
-        try:
-            self._database.executescript(_SCHEMA)
-        except sqlite3.Error:
-            self.close()
-            raise
+        super().__init__(path, _SCHEMA, lock_timeout_s=0)
         self.count: int = self._database.execute("SELECT count(*) FROM copies").fetchone()[0]
 
     @property
@@ -62,21 +53,13 @@ class CopiedKeys:
             self._database.execute("DELETE FROM copies")
         self.count = 0
 
-    def among(self, database: int, keys: Iterable[bytes]) -> Recorded:
-        return self._look_up("copies", database, keys)
-
     def former_among(self, database: int, keys: Iterable[bytes]) -> Recorded:
         return self._look_up("former", database, keys)
 
-    def record(self, database: int, states: Mapping[bytes, State | None]) -> None:
-        """Store the states durably. None marks a key that is about to be written, and `NO_VALUE` drops it."""
-        rows = [(_encode_state(state), database, key) for key, state in states.items() if state != NO_VALUE]
-        gone = [(database, key) for key, state in states.items() if state == NO_VALUE]
-        with self._database:
-            run = self._database.executemany
-            run("UPDATE copies SET state = ? WHERE db = ? AND key = ?", rows)
-            self.count += run("INSERT OR IGNORE INTO copies (state, db, key) VALUES (?, ?, ?)", rows).rowcount
-            self.count -= run("DELETE FROM copies WHERE db = ? AND key = ?", gone).rowcount
+    def record(self, database: int, states: Mapping[bytes, State | None]) -> int:
+        added = super().record(database, states)
+        self.count += added
+        return added
 
     def describe(self, database: int, kinds: Mapping[bytes, bytes], problems: Mapping[bytes, str]) -> None:
         """Note which of the keys in `kinds` are streams, and why a copy differs, if it does."""
@@ -112,23 +95,6 @@ class CopiedKeys:
         """Return the number of keys that have a copy or a problem."""
         query = "SELECT count(*) FROM unsettled LEFT JOIN copies USING (db, key) WHERE copies.key IS NULL"
         return self.count + int(self._database.execute(query).fetchone()[0])
-
-    def close(self) -> None:
-        self._database.close()
-
-    def _look_up(self, table: str, database: int, keys: Iterable[bytes]) -> Recorded:
-        query = f"SELECT state FROM {table} WHERE db = ? AND key = ?"
-        rows = ((key, self._database.execute(query, (database, key)).fetchone()) for key in keys)
-        return {key: row[0] and _decode_state(row[0]) for key, row in rows if row}
-
-
-def _encode_state(state: State | None) -> str | None:
-    return None if state is None or state.refusal else json.dumps([state.digest, state.expires_ms, state.expiring])
-
-
-def _decode_state(text: str) -> State:
-    digest, expires_ms, expiring = json.loads(text)
-    return State(digest, expires_ms, tuple(map(tuple, expiring)))
 
 
 def _by_database(rows: list[tuple[int, bytes]]) -> Iterator[Batch]:

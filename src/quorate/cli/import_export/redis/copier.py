@@ -13,11 +13,12 @@ from quorate.base.databases import BUCKETS
 from quorate.base.errors import Unavailable
 from quorate.base.limits import MIB
 from quorate.cli.common.retry import DELAY_MAX_S, DELAY_MIN_S
+from quorate.cli.import_export.copies import NO_VALUE, State
 from quorate.cli.import_export.redis import contents
 from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard, redis_time_ms
-from quorate.cli.import_export.redis.states import NO_VALUE, State, read_states
+from quorate.cli.import_export.redis.states import read_states
 
 KEYS_PER_REQUEST = 4
 """A batch has this many keys for each concurrent request that --batch allows."""

@@ -8,13 +8,14 @@ from functools import partial
 from typing import NamedTuple
 
 from quorate.base.errors import CallerError
+from quorate.cli.import_export.copies import NO_VALUE, State
 from quorate.cli.import_export.redis import contents
 from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.copier import Retrier, WritePipeline
 from quorate.cli.import_export.redis.export_journal import Copies
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard, redis_time_ms
-from quorate.cli.import_export.redis.states import NO_VALUE, State, read_states, state_of
+from quorate.cli.import_export.redis.states import read_states, state_of
 
 NOT_OWN_REASON = "Redis has a different value, which this export did not write. To replace it, add --overwrite"
 _STILL_DIFFERS_REASON = "the key differs after it was copied again. Stop the clients that write it, and export again"

@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from quorate.base.errors import CallerError
-from quorate.cli.import_export.redis.states import Expiring
+from quorate.cli.import_export.copies import Expiring
 from quorate.server.directory.json_files import raise_os_errors_as
 
 _ADVICE = "Choose another file with --journal"

@@ -1,4 +1,4 @@
-"""The options that apply only to an import from Redis: which keys it copies, how fast, and what it may replace."""
+"""The options of an import from Redis: which keys it copies, how fast, and what it may replace."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ _options = stack_decorators(
     ),
     click.option("--prefix", help="Copy only Redis's keys that begin with this. With --bucket, it follows NAME:."),
     click.option("--rate", type=click.IntRange(1, 10**9), help="Read at most this many keys of Redis per second."),
-    click.option("--overwrite", is_flag=True, help="Let Redis's keys replace what clients have written to Quorate."),
+    click.option("--overwrite", is_flag=True, help="Also replace what clients have written to Quorate."),
 )  # fmt: skip
 
 

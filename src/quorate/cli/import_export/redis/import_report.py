@@ -11,14 +11,13 @@ from xxhash import xxh3_128_hexdigest
 
 from quorate.base.errors import Forbidden
 from quorate.base.plain_text import printable_line
+from quorate.cli.import_export.copies import NOT_OWN_REASON
 from quorate.cli.import_export.journal import REJECTS_SHOWN_MAX
 from quorate.cli.import_export.redis.copier import Copier
 from quorate.cli.import_export.redis.import_journal import Journal
 from quorate.cli.import_export.redis.servers import KeyRefused
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import show_message
-
-NOT_OWN_REASON = "a client has written or deleted this in Quorate. To replace it with Redis's, add --overwrite"
 
 
 class Result(msgspec.Struct):

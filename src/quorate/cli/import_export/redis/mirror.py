@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from quorate.cli.import_export.redis.copied_keys import CopiedKeys, Recorded
+from quorate.cli.import_export.copies import NO_VALUE, NODE_CLOCKS_ERROR_MS, NOT_OWN_REASON, Recorded, State
+from quorate.cli.import_export.redis.copied_keys import CopiedKeys
 from quorate.cli.import_export.redis.copier import ABSENT, Copier
 from quorate.cli.import_export.redis.import_options import RateLimit, RedisOptions
-from quorate.cli.import_export.redis.import_report import NOT_OWN_REASON, Result
-from quorate.cli.import_export.redis.states import NO_VALUE, State
-
-_NODE_CLOCKS_ERROR_MS: Final = 1_000
+from quorate.cli.import_export.redis.import_report import Result
 
 
 class Updated(NamedTuple):
@@ -132,7 +130,7 @@ class Mirror:
             if (before := expected.get(key, NO_VALUE)) is not None and before != held[key]
         }
         has_ttls = any(before.has_ttls for before in changed.values())
-        now_ms = copier.quorate_time_ms() + _NODE_CLOCKS_ERROR_MS if has_ttls else 0
+        now_ms = copier.quorate_time_ms() + NODE_CLOCKS_ERROR_MS if has_ttls else 0
         return {key for key, before in changed.items() if not before.expires_into(held[key], now_ms)}
 
 
