@@ -121,6 +121,8 @@ class Link:
             try:
                 return attempt()
             except Unavailable as error:
+                if error.code == ReplyCode.RESTORING:  # A restore may take hours, or wait for an operator.
+                    raise
                 retry_after_ms = error.retry_after_ms if isinstance(error, Overloaded) else 0
                 pause_ms = pauses.next_ms(time.monotonic() * 1000, retry_after_ms)
                 if not pause_ms:
