@@ -45,7 +45,7 @@ PROBLEMS: Final[dict[str, tuple[int, str]]] = {
     "head-too-large": (431, "The request's headers are too large"),
     "internal": (500, "Internal error"),
     "not-implemented": (501, "Unsupported transfer coding"),
-    "unavailable": (503, "Not done: too few replicas can be reached"),
+    "unavailable": (503, "Not done: too few replicas can be reached, or a restore is unfinished"),
     "overloaded": (503, "Not done: the node is overloaded"),
     "outcome-unknown": (504, "Outcome unknown: the request may have been done"),
     "bucket-full": (507, "Not done: the bucket is full"),
