@@ -287,9 +287,9 @@ PLAIN = [b"changed", b"changed often", b"replaced without a context", b"deleted"
 ROWS = {**{key: [b"imported"] for key in PLAIN}, b"resolved": [b"one", b"two", b"three"]}
 
 
-def import_rows(folder: Path, calls: Calls) -> Progress:
+def import_rows(folder: Path, calls: Calls, keeps_siblings: bool = True) -> Progress:
     body = b"".join(write_line(key, [Value(value, "", 0) for value in values]) for key, values in ROWS.items())
-    return import_file(folder, body, sink_of(calls))
+    return import_file(folder, body, sink_of(calls), keeps_siblings=keeps_siblings)
 
 
 @each_always_writable_kind
@@ -348,7 +348,7 @@ def test_a_resumed_import_rejects_a_row_that_it_may_already_have_stored(
     cluster.come_back(1, 2, 3)
     cluster.world.run(200)
 
-    progress = import_rows(tmp_path, Calls(cluster))
+    progress = import_rows(tmp_path, Calls(cluster), keeps_siblings=conflicts == "siblings")
 
     assert cluster.values(1, b"changed") == [b"later"]
     assert cluster.values(1, b"untouched") == [b"imported"]
