@@ -7,8 +7,6 @@ mypyc turns the modules named in src/quorate/compiled_modules.txt into one exten
 `quorate._compiled` looks for it. Without it the same files run as plain Python, so a C compiler is optional.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -6,8 +6,6 @@ Every point counts once, also during a network partition: each side with at leas
 scores are added up when the network is back. With three nodes and the default w=2, a node that is alone refuses them.
 """
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ThreadPoolExecutor
 

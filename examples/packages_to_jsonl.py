@@ -8,8 +8,6 @@ A record is a stanza of `Field: value` lines; lines that start with white space 
 is made of name, version and architecture, which together are unique.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Iterator

@@ -8,8 +8,6 @@ w=2, one may be down. If a network partition leaves `w` nodes on both sides, a u
 has healed, the counters have the calls of both.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

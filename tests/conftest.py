@@ -1,7 +1,5 @@
 """Settings, hooks and fixtures for all tests. Shared helpers are in `tests/support/`."""
 
-from __future__ import annotations
-
 import random
 import signal
 from collections.abc import Iterator

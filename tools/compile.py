@@ -20,8 +20,6 @@ mypyc restricts the modules in src/quorate/compiled_modules.txt:
   answer is no, so test for the usual class.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

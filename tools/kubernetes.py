@@ -1,7 +1,5 @@
 """Generates deploy/kubernetes.yaml from the Helm chart without its hooks: `python -m tools.kubernetes`."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

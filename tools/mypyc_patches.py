@@ -8,8 +8,6 @@
 A build's name depends only on the package's sources. After you change a patch, delete src/quorate/compiled.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from pathlib import Path

@@ -7,8 +7,6 @@ runs a cluster for a minute at a time would never get the compiled modules. The 
 QUORATE_COMPILE=0 starts no compiler, but still uses a build that exists.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -10,8 +10,6 @@ The pages are written to be read in the repository, so they keep its layout, and
 The navigation is the table in docs/README.md.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

@@ -6,8 +6,6 @@ First, 1,000 connections run each of redis-benchmark's tests. Then one user floo
 connections, while another user sends one SET at a time.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import subprocess

@@ -8,8 +8,6 @@ longest time between two of its acknowledged writes, from the kill until two sec
 and the next one is killed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

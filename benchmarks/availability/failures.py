@@ -18,8 +18,6 @@ Without --rate, saturation is measured first (closed loop, 64 requests in flight
 share the machine: ratios carry over to another machine, absolute figures do not.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

@@ -32,8 +32,6 @@ goodput of 0.8 from twice the capacity, and full service within 2 s. A load that
 a miss. Other stores and the baseline do not affect the exit code.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import resource

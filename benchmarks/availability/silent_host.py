@@ -6,8 +6,6 @@ Each client keeps one connection, and never retries. Half of them SET, GET and D
 bucket, and check each reply. The others INCR. `drop` discards the host's packets, and needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -6,8 +6,6 @@ One node stores random values of 10,000 bytes. The times are medians, for the no
 The backups go to a temporary folder. With --s3, they go to a new prefix, and stay there.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -14,8 +14,6 @@ second. That includes reading all records once. The segments are generated, beca
 restore of all keys into a new cluster. Both have three nodes.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

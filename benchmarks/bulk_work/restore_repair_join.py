@@ -14,8 +14,6 @@ Processor time is that of the nodes and of the command. With `--rate`, clients p
 and the processor time includes their requests.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import resource

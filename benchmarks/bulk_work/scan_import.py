@@ -5,8 +5,6 @@ python -m benchmarks.bulk_work.scan_import [--items 100000 1000000] [--node-pyth
 The memory is an upper bound: Linux counts this program's own size towards the peak of the command that it starts.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@
 All items have expired when the TTL is enabled, so the time includes building its index. No other clients run.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

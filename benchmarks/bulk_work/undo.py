@@ -7,8 +7,6 @@ has been read. Another team works in its own database meanwhile. A second round 
 The time includes the start of the command line, which dominates on busy cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import tempfile

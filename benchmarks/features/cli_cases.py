@@ -1,7 +1,5 @@
 """Commands of the command line. Each paragraph begins with its plain operation, and each command runs once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

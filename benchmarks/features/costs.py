@@ -10,8 +10,6 @@ compared with a plain read of as much. The last table has the highest ratios. Th
 `--only` searches each row's label, such as "redis none HGETALL $hash". The plain operations of these rows run too.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

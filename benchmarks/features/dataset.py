@@ -3,8 +3,6 @@
 A case is a text with `$names`. Each is an attribute of `Inputs`, or else of `Collections` or `Dataset`.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import string

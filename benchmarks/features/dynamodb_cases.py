@@ -1,7 +1,5 @@
 """DynamoDB's operations, on one large table, and on small ones with an index or a stream."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """HTTP requests: a method, a path below /v1/, and a JSON body. Each paragraph begins with its plain operation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial

@@ -1,7 +1,5 @@
 """Calls of the synchronous Python client. The first of each table is its plain operation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

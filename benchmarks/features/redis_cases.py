@@ -3,8 +3,6 @@
 A line has several commands if the later ones undo the first. Its cost is their mean.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from functools import partial

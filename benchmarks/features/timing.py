@@ -1,7 +1,5 @@
 """Measures the elapsed time and the processor time of one case."""
 
-from __future__ import annotations
-
 import os
 import resource
 import time

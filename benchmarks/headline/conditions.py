@@ -1,7 +1,5 @@
 """Checks that a run can give figures worth publishing, and records the conditions under which it ran."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

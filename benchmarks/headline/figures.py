@@ -1,7 +1,5 @@
 """The rows of the headline tables, and their Markdown."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple

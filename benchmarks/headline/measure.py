@@ -19,8 +19,6 @@ The results go to build/headline after each part. A run of all parts also writes
 docs/internals/performance.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs each headline benchmark on this checkout and its peers, and turns its results into rows of the tables."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import subprocess

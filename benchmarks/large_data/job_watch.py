@@ -1,7 +1,5 @@
 """Follows the progress that nodes report for their long jobs, and compares it with what then happened."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby, pairwise
 from typing import Any, NamedTuple

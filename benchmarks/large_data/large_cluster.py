@@ -1,7 +1,5 @@
 """Three nodes with a large store (`large_tables.py`), on a disk whose reads can be delayed."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -26,8 +26,6 @@ During any load, one more client gets a hot key. Reads and processor time are su
 blocks its node's event loop. A scenario stops before the disk is full.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

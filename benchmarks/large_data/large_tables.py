@@ -4,8 +4,6 @@ The records are written once, directly as table files, which all nodes and runs 
 trees and size counters are computed once too, so that no node has to read the records.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from array import array

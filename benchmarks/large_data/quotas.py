@@ -9,8 +9,6 @@
 - `neighbours` lets one user write without end to a bucket that refuses, while another user runs Celery.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -22,8 +22,6 @@ The second writes 2 MB a second to a bucket of the given kind. Each node must st
 The exit code is 1 if a requirement is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -1,7 +1,5 @@
 """What happens once, or now and then, during `soak.py`: an outage, backups with a history, and a peak."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Measurements of a node's disk space, memory, metadata and processor time, for `soak.py`."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

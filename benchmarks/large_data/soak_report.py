@@ -1,7 +1,5 @@
 """Judges and plots the samples of `soak.py`."""
 
-from __future__ import annotations
-
 import importlib
 from pathlib import Path
 from statistics import fmean

@@ -1,7 +1,5 @@
 """The applications of `soak.py`. Each keeps its live data constant, and runs on a fixed schedule in its own thread."""
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import os

@@ -9,8 +9,6 @@ with the one in the restored cluster.
 It checks the procedures of docs/operate/scale.md and docs/operate/restore.md with a large store.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -7,8 +7,6 @@ and size, the link is cut while clients write a backlog of random values. Traffi
 region that is behind. Times include reconnecting. Exits with 1 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -3,8 +3,6 @@
 With n=3, each host keeps all records. So all stores must be equal when replication has caught up.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from heapq import merge

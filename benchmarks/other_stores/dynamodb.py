@@ -12,8 +12,6 @@ Three nodes (rocksdb), and clients that send one request at a time.
     stream    how soon a change appears in the stream
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -11,8 +11,6 @@ Each queue runs with 3 and with 51 concurrent jobs. In the first case the produc
 second 51. The *leader* is the node that has used the most processor time.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import statistics

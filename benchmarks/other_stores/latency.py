@@ -12,8 +12,6 @@ The results leave out a rate at which it was overloaded in most rounds. Otherwis
 `stores.py` has the settings. The first run installs the other stores, and needs Go 1.27 and micromamba.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import tempfile

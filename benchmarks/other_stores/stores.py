@@ -10,8 +10,6 @@ advice for new clusters, and differ only where one machine demands it:
 - Quorate: its defaults, with the buckets in `BUCKETS`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

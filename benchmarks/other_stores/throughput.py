@@ -11,8 +11,6 @@ store then runs with each node pinned to one core if that makes its puts faster.
 waits until no store works in the background. The table has the medians of the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -10,8 +10,6 @@ Prints one JSON line per phase, with the fields of `quorate bench --json`. Chang
 every published ratio.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

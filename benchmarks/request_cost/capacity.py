@@ -12,8 +12,6 @@ nodes, without the load generator. The cases take turns, and the tables have the
 3. *Disk and memory.* One node stores keys of 16 bytes with random values, which do not compress.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -17,8 +17,6 @@ with values of 100 bytes. Put and get are KV.PUT and KV.GET, as the Python clien
 profiles, for callgrind_annotate.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -6,8 +6,6 @@ Each client waits for its reply, and overwrites one of 60 keys in a default buck
 processor time of all nodes for each acknowledged SET. The numbers of writers take turns, and the best round counts.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

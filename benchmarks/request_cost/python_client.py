@@ -7,8 +7,6 @@ at going first, so both see the same machine in the same minutes. Prints the med
 to another machine better than absolute figures do.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shlex

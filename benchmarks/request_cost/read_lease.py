@@ -6,8 +6,6 @@ The two settings take turns on one cluster. `redis-benchmark` reads 1,000 keys o
 table has the medians of the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import subprocess

@@ -8,8 +8,6 @@ request at a time, for keys that exist, with values of 100 bytes. A hash has thr
 each ratio is the median of the rounds' ratios. Processor time is that of all nodes, without the clients. Needs Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import selectors

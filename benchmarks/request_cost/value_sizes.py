@@ -7,8 +7,6 @@ A shape is a number of members, and the bytes of each. One client sends one comm
 The figures are the processor time of all nodes, and the bytes that they write to files and sockets. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """What the workloads need of a cluster, whether it is simulated or real."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, NamedTuple, Protocol
 

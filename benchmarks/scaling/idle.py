@@ -6,8 +6,6 @@ The simulated network has no pings. So this runs the transport's `Heartbeats` be
 send. The pings of a small ring, which has no heartbeats, are counted at their highest rate.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import statistics

@@ -7,8 +7,6 @@ production nodes run in this process, each on a virtual core (see `requests.py`)
 so each seek in an index is charged what it takes in a cached RocksDB.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import statistics

@@ -6,8 +6,6 @@ Both clusters get the same requests, one at a time, because batches would depend
 comes from the kernel (`ss`, of iproute2): on loopback, each frame between nodes is one TCP segment.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -13,8 +13,6 @@ Nodes that take turns on one real core push each other out of its caches, which 
 shape runs in as many independent copies as make 48 nodes. Larger shapes are at a disadvantage.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import importlib

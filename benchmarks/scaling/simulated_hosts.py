@@ -1,7 +1,5 @@
 """Runs the production nodes and front ends on virtual cores, and counts what they send and spend."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

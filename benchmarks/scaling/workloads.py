@@ -1,7 +1,5 @@
 """The kinds of requests, and how their clients find a node: as real ones do, by CLUSTER SLOTS, Sentinel or chance."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine

@@ -1,7 +1,5 @@
 """Runs a cluster with any installed release, through its command line, so that each release writes its own formats."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A cluster of real processes that a benchmark can load, kill, pause, slow down and restart."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

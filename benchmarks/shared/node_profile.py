@@ -1,7 +1,5 @@
 """Profile the nodes during a workload: requests and processor time for each operation, by library. Needs `perf`."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

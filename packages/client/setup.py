@@ -3,8 +3,6 @@
 The imports are followed at build time, because a list of files would go out of date.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import shutil

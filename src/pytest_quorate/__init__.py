@@ -5,8 +5,6 @@ Each process, such as a worker of xdist, keeps one cluster for each set of optio
 `quorate_session_cluster` is a separate cluster, which is never reset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ The public names are looked up when they are first used, so that a node, which i
 the client.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 
 # This must be imported first, because it decides how the package's other modules are loaded.

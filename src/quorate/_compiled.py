@@ -19,8 +19,6 @@ whole package takes long, and gains nothing outside the hot path. PyPy does not 
 event loop and the codec are CPython extensions.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import Counter

@@ -8,8 +8,6 @@ A fallback gives the same guarantee as the Linux call, or reports that it does n
 silently.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

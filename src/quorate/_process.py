@@ -1,7 +1,5 @@
 """Tunes the garbage collector, memory allocator and standard output of this process, and starts Python children."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

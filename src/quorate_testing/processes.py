@@ -4,8 +4,6 @@ An attached node prints one JSON event a line (`ready`, `peers`, `stopped`), and
 for those events, never for a fixed time. Every wait has a timeout, whose error shows the end of the node's log.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

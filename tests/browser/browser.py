@@ -1,7 +1,5 @@
 """Drives the dashboard of a node in a headless browser, and checks the page's errors and requests afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

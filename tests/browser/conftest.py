@@ -1,7 +1,5 @@
 """One browser and one node, which the tests of the dashboard's views share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Steps and constants that the tests of the dashboard's views share."""
 
-from __future__ import annotations
-
 import http.client
 from urllib.parse import quote
 

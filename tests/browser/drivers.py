@@ -1,7 +1,5 @@
 """Starts a headless browser: Chromium, or Firefox if `QUORATE_BROWSER=firefox`. WebDriver BiDi controls both."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Clicks through the dashboard's guided walk, and reads what it shows."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.browser.browser import Page

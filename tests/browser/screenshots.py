@@ -3,8 +3,6 @@
 They go to docs/images. With a folder, it also saves every view there, wide and narrow.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """The dashboard's Buckets view: properties, flushes and undoing them."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the dashboard shows about nodes, hosts and their jobs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The dashboard's command line."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Rules for all views of the dashboard: text stays text, rights apply, and each view fits the window."""
 
-from __future__ import annotations
-
 import http.client
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """Editing keys of each type in the dashboard."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The dashboard shows how far the history reaches, and why it has stopped."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.cli.connections.link import Link

@@ -1,7 +1,5 @@
 """Finding keys in the dashboard's Data view."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The dashboard shows the links of a cluster with regions."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

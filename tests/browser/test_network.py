@@ -1,7 +1,5 @@
 """`status`, the banner and the matrix tell faults of the network apart, under real packet filters."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import ExitStack

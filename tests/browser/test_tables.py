@@ -1,7 +1,5 @@
 """Querying and editing DynamoDB tables in the dashboard."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

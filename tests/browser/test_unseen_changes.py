@@ -1,7 +1,5 @@
 """No change from the dashboard destroys what another client has written since the page showed a key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The guided walk in a real browser: every step shows what the nodes themselves hold, whatever else changes them."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

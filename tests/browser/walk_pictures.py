@@ -3,8 +3,6 @@
 They go to docs/images. With a folder, it instead saves every step there, wide and narrow, light and dark.
 """
 
-from __future__ import annotations
-
 import io
 import itertools
 import sys

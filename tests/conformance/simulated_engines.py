@@ -1,7 +1,5 @@
 """Adapts the simulator's storage engine to the conformance tests that every engine must pass."""
 
-from __future__ import annotations
-
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine
 from quorate_testing.sim.base.loop import Process, VirtualLoop

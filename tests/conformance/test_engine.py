@@ -1,7 +1,5 @@
 """Every storage engine keeps the port's contract: in memory, on unreliable and simulated disks, and on RocksDB."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 No test measures how long something took; they compare orders, and deadlines with the clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

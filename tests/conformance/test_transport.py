@@ -4,8 +4,6 @@ A `Network` gives each member a transport and a handler that records, and can ru
 holds. The suite assumes a network without faults: each transport's own tests cover faults.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from math import inf

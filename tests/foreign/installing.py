@@ -3,8 +3,6 @@
 Installed sets are used again. Tests are skipped if a registry cannot be reached, except in a release check.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import shutil

@@ -1,7 +1,5 @@
 """A job queue runs with workers on three nodes, and survives the loss of a fourth."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import closing

@@ -6,8 +6,6 @@ If `$JOBS_SENTINELS` lists addresses, it asks these Sentinels for a node, with t
 The programs of Celery, RQ and BullMQ run or add `$JOBS_AT_ONCE` jobs at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -3,8 +3,6 @@
 docs/build/redis-libraries.md has a row for each. The tests are functions of the programs in `programs/`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

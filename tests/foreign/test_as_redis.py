@@ -3,8 +3,6 @@
 Each program in `as_redis/` gets the three ports, and exits with 0 if all its checks pass.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

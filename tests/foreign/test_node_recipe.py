@@ -1,7 +1,5 @@
 """The recipe for Node.js runs as the manual shows it, on a default cluster, also while a node is dead."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """BullMQ, Sidekiq and Redisson's locks run unchanged. tests/integration has the job queues for Python."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

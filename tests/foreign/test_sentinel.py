@@ -7,8 +7,6 @@ The programs named `pipelines` send INCR, RPUSH and LPOP together until their in
 the pushed and the popped number, or why it failed.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each program in `programs/` does what a user of a library does. It runs in a pro
 packages, against the nodes of a cluster.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Requests succeed while a node is slow, overloaded, joining or dead."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The cost of a request is bounded, whatever was deleted before and however large a record has grown."""
 
-from __future__ import annotations
-
 from itertools import chain
 
 import pytest

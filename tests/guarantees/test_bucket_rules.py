@@ -1,7 +1,5 @@
 """Each rule of a bucket holds on each route that a write can take, and a refused write changes no other key."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """The small side of a partition serves a shopping cart, even if it has none of the cart's replicas."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -1,7 +1,5 @@
 """While nodes catch up after a failure, requests wait for them, and errors blame no node that is up."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Background work finishes while a test suite flushes a database or creates a table several times a second."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 

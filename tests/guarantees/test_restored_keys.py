@@ -1,7 +1,5 @@
 """A restore of single keys never replaces a write that arrives while it runs."""
 
-from __future__ import annotations
-
 import json
 from itertools import chain
 

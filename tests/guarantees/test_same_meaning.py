@@ -1,7 +1,5 @@
 """A command means the same alone, in a pipeline, in `MULTI`, in a script, and in each kind of bucket."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Only those with the right credentials can read or change data, on the wire and on the disk."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

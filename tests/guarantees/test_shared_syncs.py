@@ -1,7 +1,5 @@
 """A pipeline shares its syncs, and replies as if its commands had been sent one at a time."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

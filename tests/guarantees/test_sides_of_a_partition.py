@@ -1,7 +1,5 @@
 """On each side of a partition, a command needs the same replicas alone, in a pipeline and in a MULTI."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from itertools import count
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """No request makes the event loop wait for a slow disk, on any node."""
 
-from __future__ import annotations
-
 import re
 import traceback
 from itertools import pairwise

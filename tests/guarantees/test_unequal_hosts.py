@@ -1,7 +1,5 @@
 """No host is a single point of failure, even if it has most of the workers."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

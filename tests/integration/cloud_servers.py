@@ -3,8 +3,6 @@
 The emulators of Google Cloud Storage lack the uploads of its XML API. That API follows S3's, so SeaweedFS serves it.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

@@ -1,7 +1,5 @@
 """A single node whose configuration file a test can change."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import signal

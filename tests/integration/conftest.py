@@ -1,7 +1,5 @@
 """Fixtures for the integration tests. Those that start clusters of real processes are in `tests/conftest.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import uuid

@@ -1,7 +1,5 @@
 """Reads deploy/Containerfile and .dockerignore, for tests that have no container engine."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from fnmatch import fnmatchcase

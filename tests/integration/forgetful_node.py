@@ -3,8 +3,6 @@
 The loss happens below the layer that records writes, as a disk's would.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any, cast
 

@@ -3,8 +3,6 @@
 `Kubelet` replaces the one part that needs a container engine. It runs each pod as a process, and reports its state.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import signal

@@ -7,8 +7,6 @@ cannot prevent that: here, clients stop between reading and writing for longer t
 it refuses fencing tokens that are smaller than one it has seen. `--without-tokens` shows what happens otherwise.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

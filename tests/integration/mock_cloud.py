@@ -3,8 +3,6 @@
 Run it in an empty network namespace: mock_cloud.py FOLDER [VARIABLE=VALUE...]. In a value, {url} is the mocks' address.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Starts nodes beside the members of a cluster under test."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ It sends itself SIGTERM while the file of that name, such as `sweep.py`, reads o
 node uses the store after it was closed, or looks at the clock as all timers do, that is written to stderr.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Runs clients that are not written in Python."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

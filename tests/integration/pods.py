@@ -1,7 +1,5 @@
 """Runs the containers of the Helm chart as processes on loopback."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import urllib.request

@@ -1,7 +1,5 @@
 """Real Redis servers and their data, for the tests of imports and exports."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An operator who makes mistakes and restores, and the times that tell writes apart."""
 
-from __future__ import annotations
-
 import io
 import time
 from contextlib import redirect_stdout

@@ -1,7 +1,5 @@
 """Runs `quorate up` as a user does, and follows its events."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """SeaweedFS as an S3 server on loopback, with dummy credentials."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """Probes and operators reach a host whose main ports are full, through its admin ports."""
 
-from __future__ import annotations
-
 import json
 import resource
 import socket

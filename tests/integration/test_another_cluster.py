@@ -1,7 +1,5 @@
 """A cluster ends, and another one is started on the same ports, while clients of the first live on."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ every acknowledged write exists, and that all replicas agree without read repair
 requests are patient, and a fault lasts until enough of them have succeeded.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

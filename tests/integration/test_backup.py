@@ -1,7 +1,5 @@
 """`quorate backup` and `quorate restore` on real nodes: all data comes back, into a cluster of any size."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Starts that are refused: one message that names the cause and the next step, exit code 1, no traceback, no harm."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """redis-py's pipelines and publish/subscribe, with their default settings, against a real cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from time import monotonic
 from typing import Any

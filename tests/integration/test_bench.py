@@ -1,7 +1,5 @@
 """`quorate bench` with several processes against a real cluster: its figures add up, and none is left behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

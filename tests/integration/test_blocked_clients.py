@@ -1,7 +1,5 @@
 """Clients disconnect during a blocking pop. Only real sockets can have a close queued behind unread bytes."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

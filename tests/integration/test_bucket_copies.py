@@ -1,7 +1,5 @@
 """Replica counts on real processes: they follow the number of hosts, and a bucket's n, r and w change under load."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterator

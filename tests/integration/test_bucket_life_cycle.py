@@ -1,7 +1,5 @@
 """`bucket list`, `delete`, `load`, `rollback`, `read_only` and `restore --replace`, on real nodes."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cache at 80% of `maxmemory` evicts and refuses nothing while its hosts restart, refill, join and restore."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

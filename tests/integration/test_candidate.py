@@ -1,7 +1,5 @@
 """A node that waits to join: which members it contacts, how it becomes a member, and when it gives up."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """No request fails or misses an acknowledged write while nodes and regions join and leave (docs/operate/scale.md)."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections import Counter

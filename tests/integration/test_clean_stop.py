@@ -4,8 +4,6 @@ Each case stops a node in the middle of another kind of background work, all of 
 protocols by then (`node_stopped_during_work`).
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What commands report when nodes are missing or need a password. tests/smoke has them on a healthy cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the Python clients report when real nodes fail or need a password. tests/smoke has a healthy cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

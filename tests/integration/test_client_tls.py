@@ -1,7 +1,5 @@
 """TLS on the ports for clients, with real nodes: our clients and others, and certificates that change under load."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

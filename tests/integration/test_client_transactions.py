@@ -1,7 +1,5 @@
 """Transactions and contended updates of the Python clients, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

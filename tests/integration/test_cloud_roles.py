@@ -1,7 +1,5 @@
 """S3 requests are signed with the credentials of the role that the environment names, and with no others."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

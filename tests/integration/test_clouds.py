@@ -1,7 +1,5 @@
 """The same backups, histories, exports and imports through s3://, gs:// and az://, with servers on loopback."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import random

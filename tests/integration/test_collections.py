@@ -1,7 +1,5 @@
 """Counters, maps, sets and sorted sets in Python and over HTTP, on three real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

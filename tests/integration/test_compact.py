@@ -1,7 +1,5 @@
 """`quorate compact` on real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Conditional writes, atomic updates and locks of the Python clients, in a bucket without conflicts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager

@@ -1,8 +1,6 @@
 """A node as deploy/Containerfile and deploy/kubernetes.yaml run it: process 1, no capabilities, a file system in which
 only its data directory can be written. No container engine is needed, since these are namespaces of the kernel."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

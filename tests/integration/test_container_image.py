@@ -4,8 +4,6 @@ To stay fast and offline, virtual environments start with the packages of this t
 placeholder. The steps that create the image's user need its base image, and are left out.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

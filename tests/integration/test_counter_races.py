@@ -1,7 +1,5 @@
 """On three real nodes, increments and edits race against resets and changes of the lifetime."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Real nodes whose files are damaged heal without an operator, and never answer wrongly."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import time

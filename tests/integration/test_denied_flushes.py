@@ -1,7 +1,5 @@
 """A denial of flushes holds on every route, and a user without rights learns no names from the metrics."""
 
-from __future__ import annotations
-
 import urllib.request
 
 import pytest

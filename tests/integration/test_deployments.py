@@ -3,8 +3,6 @@
 A machine or container is a network namespace with a host name. Only paths and the number of workers are replaced.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`quorate detach`: copies of a running cluster's directories become a cluster of their own."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 `tests/unit/client/test_distance.py` shows that the default time limit is enough at this distance.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`quorate doctor` on a host that is to join a running cluster, and on one whose node runs."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

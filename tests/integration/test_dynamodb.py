@@ -1,7 +1,5 @@
 """DynamoDB tables on real nodes, with the operator's commands: imports, users, backups."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The examples that start their own cluster run, and the recipe "Test your application" works from a wheel."""
 
-from __future__ import annotations
-
 import ast
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`quorate export` in the format that its file's name asks for, and with `--plain`."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import json

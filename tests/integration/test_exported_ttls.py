@@ -1,7 +1,5 @@
 """Lifetimes through `export`, and then `import` or `bucket load`, with collections of every size."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

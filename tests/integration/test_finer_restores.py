@@ -1,7 +1,5 @@
 """Restores of some buckets, of single keys, and of the keys that were written in a window of time."""
 
-from __future__ import annotations
-
 import io
 from operator import itemgetter
 

@@ -1,7 +1,5 @@
 """A cluster of one real process grows to two and three, and a client that writes all the time sees no error."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ addresses.
 Each host is an address of its own on the loopback network.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A real node whose clients fill its disk keeps serving, restarts, and gets its space back."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

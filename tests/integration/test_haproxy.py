@@ -1,7 +1,5 @@
 """deploy/haproxy.cfg: plain Redis clients behind it keep working, whichever node is killed."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

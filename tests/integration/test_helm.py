@@ -1,7 +1,5 @@
 """The Helm chart: Helm accepts it, and real nodes run with its commands and settings, on loopback."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack

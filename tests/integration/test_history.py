@@ -1,7 +1,5 @@
 """`backup --history` and `restore --to` on real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

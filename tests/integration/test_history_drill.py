@@ -3,8 +3,6 @@
 Set `DRILL_OUTAGE_S` for another length of the outage of S3, such as 300. With `-s`, it prints each restored second.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

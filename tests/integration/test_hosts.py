@@ -1,7 +1,5 @@
 """A host restarts its workers, offers them at one address, and changes their number in place."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -4,8 +4,6 @@ A host is a network namespace, with its own host name and its own /etc/hosts, in
 on Debian.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -4,8 +4,6 @@ Valid and invalid requests are generated from the document for every route. An u
 is a failure, and so is any 500.
 """
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from typing import Any

@@ -1,7 +1,5 @@
 """The HTTP port of real nodes: with replicas away, with a password, and while the node stops."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import signal

@@ -3,8 +3,6 @@
 Old versions of aiohttp lose that body, so `make lowest` runs this file.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.processes.cluster import Cluster

@@ -1,7 +1,5 @@
 """The syncs of one real host with two workers hang."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """import and export against a real cluster that is killed while they work."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

@@ -1,7 +1,5 @@
 """Files from DynamoDB, Cassandra and Redis, imported into real nodes."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """A bad release damages keys of every kind on hosts with workers, and good writes go on during the repair."""
 
-from __future__ import annotations
-
 import json
 import random
 import threading

@@ -1,7 +1,5 @@
 """Secondary indexes and change feeds on real nodes: from Python, HTTP and the command line, and through a backup."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """An operator interrupts each kind of restore, and follows the advice of `quorate status`."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

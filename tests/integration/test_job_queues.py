@@ -1,7 +1,5 @@
 """Celery and RQ run unchanged, and a queue survives its leaders. `make foreign` runs the queues of other languages."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from pathlib import Path

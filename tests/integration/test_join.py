@@ -3,8 +3,6 @@
 Other tests cover the effect of ring changes on data.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -3,8 +3,6 @@
 `.ci/install-programs FOLDER kubernetes` installs the programs.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import subprocess

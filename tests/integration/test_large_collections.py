@@ -1,7 +1,5 @@
 """Collections that are too large for one value, through a backup and through an export, on real nodes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

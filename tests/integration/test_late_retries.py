@@ -1,7 +1,5 @@
 """Two real nodes run in turns. One has a put and many writes that replace it, and the other has the put's retry."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`quorate.local()` runs a real cluster, injects faults, resets it, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

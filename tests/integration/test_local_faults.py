@@ -1,7 +1,5 @@
 """`quorate local` refuses a wipe that could lose data, and `quorate up` resumes the nodes that were added."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,8 +1,6 @@
 """With locks and their fencing tokens, no increment of a shared file is lost, whichever processes are killed or
 suspended."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 With `-s`, the test prints how long each step took. Each host has an address of its own on the loopback network.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

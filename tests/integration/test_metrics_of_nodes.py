@@ -1,7 +1,5 @@
 """The /metrics of real nodes, JSON log lines, and request ids."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 

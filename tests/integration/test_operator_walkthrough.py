@@ -4,8 +4,6 @@ Each command is one of the page that is named, word for word. Here, all hosts ar
 host is also given a name, its addresses and a number of workers, and commands get --yes where a person would type "y".
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

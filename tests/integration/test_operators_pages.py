@@ -6,8 +6,6 @@ The pages show a cluster on 10.0.0.1 to 10.0.0.3 whose nodes run as services. He
 by those of the cluster under test, and a node is restarted by the test instead of by systemd.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

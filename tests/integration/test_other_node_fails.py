@@ -1,7 +1,5 @@
 """Redis clients of the surviving nodes get no error when another node fails, and each of their writes counts once."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 from time import monotonic, sleep

@@ -1,7 +1,5 @@
 """Neither a restore nor a returning node applies part of a transaction, unless the operator accepts that."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -8,8 +8,6 @@ Packets are dropped silently, as on a broken network: no connection is refused o
 namespaces; without them the test is skipped, and the simulator still has the same scenario.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Two processes with one identity at the peer port: the one that is connected stays, and the newcomer is told why."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node keeps one connection to each peer, also when both dial, or a member reconnects, leaves or moves."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

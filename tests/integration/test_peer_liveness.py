@@ -1,8 +1,6 @@
 """Peers that stop reading, pause or leave: buffers stay bounded, the failure is noticed, and queued messages are
 sent."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import signal

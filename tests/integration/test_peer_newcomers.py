@@ -1,8 +1,6 @@
 """The peer port also admits candidates, members of newer rings, and removed members that are still handing over
 data."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """When the peer port refuses a connection, both sides log the reason once, and strangers use bounded resources."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """TLS between nodes: which peers are accepted, with self-signed certificates and with those of a PKI."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ssl

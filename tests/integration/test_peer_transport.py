@@ -1,7 +1,5 @@
 """The TCP transport: starting, splitting messages into frames, injected faults and helper classes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

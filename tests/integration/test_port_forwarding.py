@@ -1,7 +1,5 @@
 """A real node that advertises an address that clients cannot reach, as behind `docker -p` or `kubectl port-forward`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

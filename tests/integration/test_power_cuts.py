@@ -1,7 +1,5 @@
 """With no option set, a power cut of all nodes of `quorate up` loses no write that a real client saw acknowledged."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal

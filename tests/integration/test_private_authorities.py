@@ -1,7 +1,5 @@
 """A CA that the user names is trusted even if it fails Python's strict checks, as that of `openssl req -x509` does."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import ssl

@@ -1,7 +1,5 @@
 """The production set-up works as a whole: `--as-redis`, workers, shared ports, TLS and a restricted user."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import ExitStack, closing
 from functools import partial

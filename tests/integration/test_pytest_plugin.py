@@ -1,7 +1,5 @@
 """The pytest plugin gives each test of an application an empty store, and costs other tests nothing."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

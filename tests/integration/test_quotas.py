@@ -1,7 +1,5 @@
 """Limits on size, through the command line, HTTP and the Python client."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

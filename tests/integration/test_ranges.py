@@ -1,7 +1,5 @@
 """Ranges of a real cluster, one of whose nodes is down, through every interface."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from urllib.parse import quote

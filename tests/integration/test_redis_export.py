@@ -3,8 +3,6 @@
 `ROUND_TRIP_KEYS=100000` sets the size of the round trip.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`quorate import redis://… --follow`, as a process between real Redis servers and a real cluster."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

@@ -1,7 +1,5 @@
 """`quorate import redis://…` from real Redis servers into a real cluster."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """A node that refuses a client's certificate has done nothing, and every client reports that with the cause."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

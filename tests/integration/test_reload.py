@@ -1,7 +1,5 @@
 """On SIGHUP, a running node applies its changed configuration file, or reports why it cannot."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """A delete without a context needs a reachable replica, in the Python client and over HTTP."""
 
-from __future__ import annotations
-
 import http.client
 from collections.abc import Callable
 from functools import partial

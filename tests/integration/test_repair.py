@@ -1,7 +1,5 @@
 """`quorate repair` on real nodes restores the records that a stopped node's disk has lost or corrupted."""
 
-from __future__ import annotations
-
 import json
 from itertools import islice
 

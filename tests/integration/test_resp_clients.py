@@ -3,8 +3,6 @@
 Those that are not installed are skipped, with the reason. tests/smoke has redis-py on a healthy cluster.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 With three nodes every node holds every key, so nothing is ever forwarded; five nodes show the effect of routing.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Makes each mistake in docs/operate/restore.md, runs the commands of its section, and checks the data."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """On three real nodes, clients append and pop while one node leaves and returns."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

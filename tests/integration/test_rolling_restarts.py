@@ -1,7 +1,5 @@
 """Rolling restarts that wait only for `/readyz` lose no job, although the workers use the nodes that restart."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -3,8 +3,6 @@
 The next version is this program with one more feature level, and one more field in a message.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

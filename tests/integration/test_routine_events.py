@@ -1,7 +1,5 @@
 """Rolling restarts and healed links on five real nodes: no client of a healthy node gets an error."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

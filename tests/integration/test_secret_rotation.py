@@ -1,7 +1,5 @@
 """`quorate secret rotate` on real processes: under load, with a member that is down, and one that has missed it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`diff`, and the selection that it shares with `restore`, `export` and `delete`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

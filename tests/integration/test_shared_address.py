@@ -1,7 +1,5 @@
 """A real host's shared address acts as one server, also for redis_exporter, and across the crash of a worker."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from contextlib import ExitStack, closing, suppress

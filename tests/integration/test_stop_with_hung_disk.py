@@ -1,7 +1,5 @@
 """A node that is asked to stop exits even if its disk hangs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

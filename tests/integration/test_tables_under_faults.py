@@ -1,7 +1,5 @@
 """The simulator's clients and checks of tables, on real processes, through a kill, a partition, a pause and a join."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """A client closes its connection before the reply. Its writes run unless it has waited first."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """After real nodes are killed during writes, their hash trees still match the records on disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """The network of a trial injects the requested faults in the requested direction, and removes them again."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Short trials of every kind on real processes, and proof that a trial detects planted bugs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

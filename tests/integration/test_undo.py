@@ -1,7 +1,5 @@
 """The commands around a mistake, on a real node: warnings, the list of what can be undone, and the rollback."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from http.client import HTTPConnection
 

@@ -1,7 +1,5 @@
 """The Python clients and the command line ignore what later releases add to replies."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

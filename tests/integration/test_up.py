@@ -1,7 +1,5 @@
 """`quorate up` starts a cluster with one command, reports its events, and stops cleanly."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

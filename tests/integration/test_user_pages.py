@@ -3,8 +3,6 @@
 They all run on one cluster, page by page.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import runpy

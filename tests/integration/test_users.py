@@ -1,7 +1,5 @@
 """Users of a real cluster: a password that changes under load, rights that change, and HTTP."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """Real nodes and commands in processes that lack Linux's calls and files (`tests/without_linux`)."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

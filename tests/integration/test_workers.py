@@ -1,7 +1,5 @@
 """The worker processes of a host start, join and appear in `quorate status` as one unit."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Commands use the cluster's time, so a wrong clock on the operator's machine changes no answer."""
 
-from __future__ import annotations
-
 import json
 import time
 

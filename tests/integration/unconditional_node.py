@@ -1,7 +1,5 @@
 """A faulty node for trials: it applies each write to a `conflicts=none` key even if the write's condition fails."""
 
-from __future__ import annotations
-
 import sys
 
 from quorate._compiled import run_upon_sources

@@ -1,7 +1,5 @@
 """Rules under which two different replies count as equal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

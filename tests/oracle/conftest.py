@@ -1,7 +1,5 @@
 """Fixtures that run Redis, and connect to both Redis and Quorate."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Where Quorate differs from Redis on purpose. docs/build/redis.md explains the differences."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

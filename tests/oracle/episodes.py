@@ -1,7 +1,5 @@
 """Generates random command sequences, finds where the two servers differ, and shrinks the sequence that shows it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

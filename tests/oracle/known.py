@@ -1,7 +1,5 @@
 """Collects the command templates (*lines*) from all files in `families/`."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 

@@ -1,7 +1,5 @@
 """Parses the replies of both servers, and keeps every distinction that a typed client sees: `+OK` is not `$2 OK`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The two servers: a Redis process on a Unix socket, and a Quorate node in this process, without a network."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import time

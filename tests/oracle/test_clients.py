@@ -1,7 +1,5 @@
 """Connection and server commands get the same replies from Quorate and from Redis 7."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.oracle.episodes import Connect

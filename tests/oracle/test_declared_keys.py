@@ -1,7 +1,5 @@
 """Each command declares the same keys as in Redis. Rights, ordering and transactions depend on them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

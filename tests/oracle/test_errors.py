@@ -1,7 +1,5 @@
 """Error messages begin with Redis's wording, because client libraries match on it. Quorate may append advice."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The templates in `families/` cover every supported data command, and agree with the reference's command table."""
 
-from __future__ import annotations
-
 from random import Random
 
 from tools.reference.redis_commands import needs_consensus

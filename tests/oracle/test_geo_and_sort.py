@@ -1,7 +1,5 @@
 """Geo and sort commands reply as in Redis. They get their own runs, because mixed runs rarely combine them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """At `maxmemory`, Quorate accepts every command that Redis accepts, and evicts the same kinds of keys."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

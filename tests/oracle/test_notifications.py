@@ -1,7 +1,5 @@
 """Commands publish the same keyspace events as in Redis."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from random import Random
 from typing import Any

@@ -5,8 +5,6 @@ Half of the commands run on `conflicts=none` buckets, and include conditional co
 `make test` runs 4,000 other commands, and `make test-extended` 6,000 more.
 """
 
-from __future__ import annotations
-
 import os
 from random import Random
 

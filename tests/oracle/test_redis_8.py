@@ -1,8 +1,6 @@
 """Commands that Redis 7 lacks reply as in Redis 8. They are mixed with commands that create, change and copy their
 keys."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -2,8 +2,6 @@
 each command. The tests compare the replies, and the keys afterwards.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

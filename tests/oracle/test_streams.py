@@ -1,7 +1,5 @@
 """Long histories of a few streams, alone and in transactions, get the same replies from Quorate and from Redis 7."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Random transactions get the same replies from Quorate and from Redis 7."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 from typing import Any

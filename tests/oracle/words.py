@@ -1,7 +1,5 @@
 """The placeholders (words in lower case) in the lines of `families/`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

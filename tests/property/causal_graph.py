@@ -4,8 +4,6 @@ Each event keeps the set of all events in its causal past. A replica knows a set
 those that are in no other known event's past. The model is exact and simple, but far too large for production.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 Event = int

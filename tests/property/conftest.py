@@ -1,7 +1,5 @@
 """Fixtures for the property tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.values.collections import reset_trees

@@ -1,7 +1,5 @@
 """Strategies and writes for records with tiny pages."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from quorate.dynamo.versions.actor import make_actor

@@ -1,7 +1,5 @@
 """One end of a connection between nodes, without a socket, and mutations of what it receives."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,8 +4,6 @@ No network and no node: a test copies records between stores directly. How a sto
 is a parameter, so that tests can show what goes wrong without the rule of `quorate.dynamo.versions.actor`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import inf

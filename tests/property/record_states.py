@@ -1,7 +1,5 @@
 """The states in which a replica can hold a key."""
 
-from __future__ import annotations
-
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling
 

@@ -1,7 +1,5 @@
 """A brute-force linearizability checker, and an atomic register that generates valid histories."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from itertools import combinations, permutations

@@ -9,8 +9,6 @@ join, a leave, or a *tag*, which only creates a new ring version. Every vote and
 - the state on a disk never goes back.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Whatever the replicas do, their records keep exactly the values that the full causal history keeps."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,8 +1,6 @@
 """No write is lost or missed while a bucket's n, r and w change. The tests try every order of events in small models,
 and many in larger ones. Planted bugs, such as one confirmation too few, show that the search finds violations."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The edits between two encoded records turn the first into the second, whatever changed."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

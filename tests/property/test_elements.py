@@ -3,8 +3,6 @@
 Each increment adds its own power of 4, so a total shows how many times it includes each increment.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What `replica.sizes.meter` reads in a record's encoding agrees with the decoded record."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from hypothesis import given

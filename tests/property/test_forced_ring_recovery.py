@@ -9,8 +9,6 @@ that lags, or that was wiped just now.
 Rings contain only their position and voters, so forcing twice can produce the same ring.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,8 +1,6 @@
 """Gossip agrees with a brute-force model: a merge keeps the newest state, versions only rise, and all nodes
 converge."""
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import xor
 

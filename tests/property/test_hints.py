@@ -1,7 +1,5 @@
 """The hint store agrees with a dictionary of records, over random writes, deliveries, restarts and damage."""
 
-from __future__ import annotations
-
 import hypothesis.strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 

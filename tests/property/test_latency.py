@@ -1,7 +1,5 @@
 """The running quantile agrees with sorted samples, and retry budgets agree with a plain count."""
 
-from __future__ import annotations
-
 import random
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """A listing terminates and misses no key that the replicas hold, whatever the records and page limits are."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Merging record streams on the fly gives the same result as merging them in a dictionary."""
 
-from __future__ import annotations
-
 import hypothesis.strategies as st
 from hypothesis import given
 

@@ -1,7 +1,5 @@
 """The estimated size of a message is never below its real size, or a bounded queue would overflow."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Changing a decoded ("open") value in memory gives the same records, replies and reads as the general write path."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

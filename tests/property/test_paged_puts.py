@@ -1,7 +1,5 @@
 """Puts of whole values have the same effect on paged and on unpaged collections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from itertools import count

@@ -1,7 +1,5 @@
 """Paged collections against unpaged ones: the same writes and merges must give the same elements, replies and reads."""
 
-from __future__ import annotations
-
 import random
 from itertools import count
 

@@ -4,8 +4,6 @@ The connection is refused or closed. No exception reaches the loop, only message
 declared lengths allocate no memory.
 """
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from collections.abc import Callable

@@ -5,8 +5,6 @@ between stores, loses them, and rolls a store back to an older state after an un
 (`causal_graph`) knows each event's whole past.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import count

@@ -1,7 +1,5 @@
 """Range reads of keys that share a tag agree with a dictionary: they return exactly the acknowledged keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from unittest.mock import patch

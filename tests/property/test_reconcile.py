@@ -1,7 +1,5 @@
 """The comparison of two listings finds exactly the records that two replicas must exchange."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,8 +1,6 @@
 """Any bytes that Redis takes as a key work here: each name comes back as it was sent, and has the slot that cluster
 clients compute for it. The reference model is a dict from name to value."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """A conflicts=none key has one quorum in every ring, and the quorums of consecutive rings intersect."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The linearizability checkers agree with the definition on small histories, and with each other on long ones."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Reset markers in trees and in the record give the same replies and values after the same writes and merges."""
 
-from __future__ import annotations
-
 from functools import reduce
 from itertools import count
 

@@ -1,7 +1,5 @@
 """The client port survives arbitrary bytes."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 

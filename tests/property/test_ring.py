@@ -1,7 +1,5 @@
 """The ring's invariants hold for 1 to 50 members, any weights, hosts and zones, and any joins and leaves."""
 
-from __future__ import annotations
-
 from collections import Counter
 from fractions import Fraction
 from math import ceil, floor

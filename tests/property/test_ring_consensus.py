@@ -5,8 +5,6 @@ at any time, again, or never; so it covers every loss, duplicate and order. Larg
 (`ring_network`). Planted bugs show that both searches find violations.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Ring transitions lose no write: in every order of events in small models, and in many orders in larger ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import combinations, pairwise

@@ -7,8 +7,6 @@ restriction there are 247,052 states, and none decides two rings either.) Plante
 voter 3 to vote again is needed.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace

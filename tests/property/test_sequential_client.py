@@ -3,8 +3,6 @@
 The nodes' clocks differ by up to two seconds, and each write may go to a node that has missed the last ones.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Resetting a HyperLogLog sketch up to any of its writes keeps exactly the elements that were added later."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The staleness trials agree with brute force and closed forms, and the histograms agree with their samples."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -1,7 +1,5 @@
 """Quorum tallies agree with a brute-force model that inspects the whole history each time (SOSP 2007, §4.5)."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

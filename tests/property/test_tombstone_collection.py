@@ -2,8 +2,6 @@
 provided that a removal waits until all replicas have confirmed it, and until those messages have arrived.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,8 +1,6 @@
 """A store that missed a tombstone collection detects it, and no other store raises a false alarm. The reference model
 remembers every collection."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 

@@ -1,7 +1,5 @@
 """Hash trees agree with a brute-force model: a tree that is ready is exact, after any events in any order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import reduce
 from itertools import chain, combinations

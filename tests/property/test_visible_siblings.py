@@ -1,7 +1,5 @@
 """Readers always see at least one sibling, and miss only those that were retried or replaced."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

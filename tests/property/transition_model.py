@@ -12,8 +12,6 @@ only gains writes, and refuses more old versions.
 `PlantedBugs` lists the mistakes that tests can plant, to show that the model finds them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random

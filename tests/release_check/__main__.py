@@ -10,8 +10,6 @@ Run the same command again to resume. While the checkout is unchanged, no target
 The exit code is 0 only if all chosen targets have passed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

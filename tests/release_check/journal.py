@@ -6,8 +6,6 @@ Each result has the digest of its test file, and counts only while that file is 
 so mending one does not repeat the hours of all others. The journal's name has the digest of the remaining files.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path

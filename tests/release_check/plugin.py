@@ -1,7 +1,5 @@
 """A pytest plugin that writes each test's result to a journal, and leaves out the tests that have passed before."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Formats the journals of a release check as one Markdown table."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final

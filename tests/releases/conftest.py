@@ -1,7 +1,5 @@
 """Fixtures that give a test each release in turn, and nodes to run them on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A cluster on loopback whose nodes can each run any release, driven only through commands that all releases have."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import urllib.request

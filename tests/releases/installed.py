@@ -1,7 +1,5 @@
 """The releases of Quorate, each installed from the repository's history into a virtual environment of its own."""
 
-from __future__ import annotations
-
 import fcntl
 import importlib.metadata
 import os

@@ -1,7 +1,5 @@
 """Runs the tutorial and the recipes of the previous release's manual, as its readers have copied them."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from pathlib import Path

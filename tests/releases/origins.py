@@ -1,7 +1,5 @@
 """The kinds of cluster that users of the releases can have."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN

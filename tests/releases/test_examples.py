@@ -1,7 +1,5 @@
 """The examples of the previous release run unchanged with this version, and print what they printed."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

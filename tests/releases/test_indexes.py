@@ -1,7 +1,5 @@
 """Indexes answer throughout a rolling upgrade, and those of 0.16 find arrays after their migration."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 

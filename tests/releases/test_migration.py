@@ -1,7 +1,5 @@
 """Clusters at a lower feature level can be migrated from any state. `test_stored_data` checks their data."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

@@ -1,7 +1,5 @@
 """Requests work when either of two releases forwards them to the other."""
 
-from __future__ import annotations
-
 import json
 import random
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """In a rolling upgrade, each release's command line operates the nodes of the other."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,8 +1,6 @@
 """The previous release is upgraded node by node under load, and nodes can be rolled back until the feature level is
 raised."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import threading

@@ -1,7 +1,5 @@
 """This version reads the data directories, exports and backups of every release without loss."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

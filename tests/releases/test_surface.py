@@ -5,8 +5,6 @@ facts are allowed, and so are changes to names that the manual never showed. If 
 form. If users gain from the change, give its upgrade step in the changelog, and add it to `ANNOUNCED_CHANGES`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

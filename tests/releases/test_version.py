@@ -1,7 +1,5 @@
 """Each release has a version of its own, so that `pip install -U` upgrades and `quorate members` tells nodes apart."""
 
-from __future__ import annotations
-
 import subprocess
 
 from packaging.version import Version

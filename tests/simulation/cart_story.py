@@ -10,8 +10,6 @@ few seconds. The story prints what readers see, and what each disk has. It exits
 back.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import sys

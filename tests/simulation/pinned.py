@@ -5,8 +5,6 @@ takes a scenario in `test_scenarios.py` or `tests/guarantees/`. To pin a seed, c
 command.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from quorate_testing.sim.base.fault_kinds import HOST_KINDS

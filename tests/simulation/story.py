@@ -1,7 +1,5 @@
 """A simulation whose requests and faults come from a test."""
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """The model of batches and blocking pops keeps its guarantees, and violates one if any rule is removed."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.models.batches import bugs

@@ -1,7 +1,5 @@
 """The buckets workload, and its model."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.fault_kinds import HOST_KINDS, KINDS

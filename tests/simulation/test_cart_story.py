@@ -1,7 +1,5 @@
 """Removed articles stay removed while days pass, tombstones are collected, and a disk is restored."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Pub/sub in the simulator, and planted bugs that its check must find."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.resp.leader.runner import ProgramRunner

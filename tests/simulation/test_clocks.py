@@ -1,7 +1,5 @@
 """Wrong and stopped clocks in the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -4,8 +4,6 @@ The fixed seeds distinguish a regression from bad luck. The changing seeds add c
 another `SAMPLE_SEED` each time. A seed that fails belongs in `pinned.py`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -1,7 +1,5 @@
 """The model of replica groups keeps its invariants, and violates one if any rule is removed."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Every workload passes under faults of whole hosts."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, LOST_HOST, REBOOT_TWO, SLOW_HOST

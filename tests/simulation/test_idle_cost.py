@@ -1,7 +1,5 @@
 """An idle node sends few messages, with every feature on, in a ring of any size."""
 
-from __future__ import annotations
-
 import pytest
 from benchmarks.scaling.hosts import Shape
 from benchmarks.scaling.idle import FEATURES, IdleCluster

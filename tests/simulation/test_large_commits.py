@@ -1,7 +1,5 @@
 """The transactions workload, with limits so low that its few keys are committed and applied in steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.net.waits import pause

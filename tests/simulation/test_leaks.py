@@ -1,7 +1,5 @@
 """After every workload, an emptied cluster shrinks to the size of a new one, and the check notices if it does not."""
 
-from __future__ import annotations
-
 from typing import get_args, get_type_hints
 
 import pytest

@@ -1,7 +1,5 @@
 """Reads under a leader's lease in the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -1,7 +1,5 @@
 """Membership changes under faults, on fixed seeds. For planted bugs, see `test_mutants`."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP

@@ -1,7 +1,5 @@
 """The mixed workload passes, is deterministic, and finds each planted bug of the data model."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

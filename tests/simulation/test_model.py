@@ -4,8 +4,6 @@ A history is a list of lines, `when: command → reply`. `when` is `ROUND BEGAN-
 reply `?` is an unknown outcome. In a bucket such as `none to siblings`, the region `changing` marks the change.
 """
 
-from __future__ import annotations
-
 import ast
 from functools import partial
 from itertools import permutations

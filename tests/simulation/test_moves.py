@@ -1,7 +1,5 @@
 """Moves between keys of every kind of bucket, beside readers, in the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -5,8 +5,6 @@ each seed a different schedule. A bug that is too rare for this is planted in a 
 `tests.support.scenarios.planted_bugs.caught`.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """MULTIs and scripts on one always-writable key in the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -1,7 +1,5 @@
 """Every seed that once failed passes, with the options that it failed with."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.run import run

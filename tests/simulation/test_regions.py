@@ -1,7 +1,5 @@
 """Clusters in several regions: fixed seeds, and scenarios that regions must survive."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.fault_kinds import ALL_SET_BACK

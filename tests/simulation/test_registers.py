@@ -1,7 +1,5 @@
 """On fixed seeds, each `conflicts=none` key is a linearizable register under every fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -1,7 +1,5 @@
 """What the simulator's checks expect of replicas, given the rings that nodes have used."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.feature_level import FEATURE_LEVEL_MAX

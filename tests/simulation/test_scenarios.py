@@ -1,7 +1,5 @@
 """Scripted schedules in which a fault must hit one exact moment, which random seeds rarely do."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

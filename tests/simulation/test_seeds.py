@@ -4,8 +4,6 @@
 code change gives every seed a different schedule.
 """
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

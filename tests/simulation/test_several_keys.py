@@ -1,7 +1,5 @@
 """Racing overwrites and reads of several always-writable keys in the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -1,7 +1,5 @@
 """The simulator's workloads and checks, with tiny pages of two elements, so that nearly every collection is paged."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

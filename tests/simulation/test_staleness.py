@@ -4,8 +4,6 @@ The node learns the delays only from its own requests. Node 1 takes the puts and
 is the case that `fresh_elsewhere` estimates.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 from unittest.mock import patch

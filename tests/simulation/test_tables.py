@@ -1,7 +1,5 @@
 """Tables, indexes, streams and change feeds in the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

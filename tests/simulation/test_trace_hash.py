@@ -1,7 +1,5 @@
 """A seed gives the same trace in any process, whatever its hash seed. Different seeds give different traces."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

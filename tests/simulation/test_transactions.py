@@ -1,7 +1,5 @@
 """Transactions on several keys in the simulator: fixed seeds, and the coordinator's death after every single step."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Clients of counters, hashes and sets while nodes fail, and the check "cells" on correct and incorrect histories."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.keyspace import storage_key

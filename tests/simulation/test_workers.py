@@ -1,7 +1,5 @@
 """Databases on hosts with workers in the simulator, while the members change."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.options import SimOptions

@@ -1,7 +1,5 @@
 """Divides the seeds of a simulation among the tiers of tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """The commands that read and write values, on a real cluster, as a shell sees them: stdout, stderr, exit code."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

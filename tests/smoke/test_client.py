@@ -1,7 +1,5 @@
 """The Python clients against a healthy cluster of real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import operator
 from collections.abc import Iterator

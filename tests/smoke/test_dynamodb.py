@@ -1,7 +1,5 @@
 """boto3, unchanged, against a cluster of real processes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from decimal import Decimal
 

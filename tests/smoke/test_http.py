@@ -1,7 +1,5 @@
 """The HTTP port of a healthy cluster of real processes."""
 
-from __future__ import annotations
-
 from functools import partial
 from urllib.parse import quote_from_bytes
 

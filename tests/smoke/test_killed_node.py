@@ -1,7 +1,5 @@
 """One of five nodes is killed under load: no request fails, no write is lost, and all replicas converge."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.cli.connections.link import Link

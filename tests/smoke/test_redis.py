@@ -1,7 +1,5 @@
 """redis-py, unchanged, against a cluster of real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

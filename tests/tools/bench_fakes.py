@@ -1,7 +1,5 @@
 """An in-memory bucket for benchmark loads, and a fake cluster that holds it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Histories of a register that are known to be linearizable, or not to be."""
 
-from __future__ import annotations
-
 from quorate_testing.sim.base.history import FAILED, UNKNOWN
 from quorate_testing.sim.registers.history import (
     READ,

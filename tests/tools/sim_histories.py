@@ -1,7 +1,5 @@
 """Records and histories for the tests of the simulator's checks."""
 
-from __future__ import annotations
-
 from quorate.base.ports import Space
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record

@@ -4,8 +4,6 @@ The reference computes each rank's exact probability by inverting the formula: i
 random numbers that lead to the rank.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 from math import sqrt

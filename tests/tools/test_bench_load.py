@@ -1,7 +1,5 @@
 """The load of `quorate bench`: what it writes and reads, and when operations start."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The processes of `quorate bench`: when one has ended, the others end without a traceback, and report the cause."""
 
-from __future__ import annotations
-
 import multiprocessing
 import socket
 from collections.abc import Iterator

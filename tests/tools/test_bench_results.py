@@ -1,7 +1,5 @@
 """`quorate bench` with YCSB's workloads, its result files, and the commands that read them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

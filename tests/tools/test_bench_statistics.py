@@ -1,7 +1,5 @@
 """The figures of `quorate bench`: percentiles, windows, and sums over several processes."""
 
-from __future__ import annotations
-
 import math
 import pickle
 from collections import Counter

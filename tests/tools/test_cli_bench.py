@@ -1,7 +1,5 @@
 """The command line of `quorate bench`: its options, its output, and its exit code."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The tool runs on a small checkout, whose setup.py reports its start and then waits for the test.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,8 +1,6 @@
 """Short runs of the fuzzers that have caps on time and memory. Each runs in a separate process, because Lua could crash
 it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

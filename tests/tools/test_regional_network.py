@@ -1,7 +1,5 @@
 """The network between regions on one machine: parsing latencies, and delaying frames by source and target."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing

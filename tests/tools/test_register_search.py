@@ -1,7 +1,5 @@
 """The linearizability search judges known histories with compare-and-set correctly, and respects its bound."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.history import FAILED, UNKNOWN

@@ -1,7 +1,5 @@
 """The histories that the linearizability checkers get: the keys of a run, and operators' changes of the metadata."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """The zone algorithm accepts known linearizable histories, and rejects and explains the others."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.history import UNKNOWN

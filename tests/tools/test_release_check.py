@@ -1,7 +1,5 @@
 """The release check resumes, and never counts an unfinished or outdated result. It runs here on a tiny project."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Batches of seeds: their order, processes that die or hang, running each seed twice, and cleanup."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests the simulator's checks on known good and bad histories, and the observer that records each write's dot."""
 
-from __future__ import annotations
-
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.record import Record, Sibling, VersionVector, encode_record

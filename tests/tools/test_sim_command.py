@@ -1,7 +1,5 @@
 """`quorate sim`: its output, its exit code, and the replay of a failing seed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

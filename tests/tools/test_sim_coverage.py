@@ -1,7 +1,5 @@
 """The coverage of a batch: the states that it reached, those that it missed, and runs that prove nothing."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The simulated disk: what survives a killed process, a lost machine and a wipe."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The simulated disk fails like the unreliable engine, which imitates RocksDB. Nodes must report such failures."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The lengths of faults cover every timescale."""
 
-from __future__ import annotations
-
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.random_streams import SeededRng
 

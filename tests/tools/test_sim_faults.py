@@ -1,7 +1,5 @@
 """Faults have names, and skipping one changes only its own consequences."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Virtual time: the order of callbacks, killed and paused processes, scheduled faults, and clock errors."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

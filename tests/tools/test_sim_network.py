@@ -1,7 +1,5 @@
 """The simulated network: frames, links and the life of connections, with two or three handlers that only listen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -1,7 +1,5 @@
 """Streams: equal for equal seed and path, independent otherwise, and the same in every process."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate_testing.sim.base.random_streams import SeededRng, Streams

@@ -1,7 +1,5 @@
 """The checker of strict serializability, on histories that are written by hand or made by a serial execution."""
 
-from __future__ import annotations
-
 import random
 from itertools import permutations
 

@@ -1,8 +1,6 @@
 """The session checker judges known good and bad histories correctly, and agrees with a brute-force check of the
 definitions."""
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """Shrinking a failing run: the result still fails, is as small as possible, and is deterministic."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 import pytest

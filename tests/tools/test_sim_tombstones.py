@@ -1,7 +1,5 @@
 """The simulator's rules for which tombstones may be collected, and the checks that use them, on small examples."""
 
-from __future__ import annotations
-
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, VersionVector, encode_record
 from quorate.storage.envelope import digest_of, pack

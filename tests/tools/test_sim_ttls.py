@@ -1,7 +1,5 @@
 """The simulator's checks of TTL changes judge known good and bad histories correctly."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.dynamo.versions.kinds import EXPIRY_CHANGED, with_ttl_changes

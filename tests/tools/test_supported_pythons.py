@@ -1,7 +1,5 @@
 """make and pip name the supported versions of Python before anything else fails."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The repair at the end of a trial waits for a peer that has yet to reconnect, and for nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

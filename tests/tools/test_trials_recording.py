@@ -1,7 +1,5 @@
 """A trial logs every stored batch in a side file. After a kill, the next process records if the last one was stored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 

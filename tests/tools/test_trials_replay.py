@@ -1,7 +1,5 @@
 """Replaying a trial's recorded writes recovers their dots, and finds violations of quorums, hints and stores."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Which wheel `pip install` builds, on machines with and without a C compiler. The package is small, and its compiled
 module is a placeholder."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

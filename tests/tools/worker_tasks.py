@@ -1,7 +1,5 @@
 """The tasks for the tests of `sim/runner/workers.py`. They have their own module, which new processes load quickly."""
 
-from __future__ import annotations
-
 import os
 import threading
 

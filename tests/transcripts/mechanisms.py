@@ -1,7 +1,5 @@
 """The scenes of `docs/internals/transcripts.md`: mechanisms that the Dynamo paper does not have."""
 
-from __future__ import annotations
-
 from quorate.dynamo.quorum.messages import Read, Write
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage

@@ -1,7 +1,5 @@
 """Writes records and messages for readers. A field appears only if it is named here, so new fields change nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

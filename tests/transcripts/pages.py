@@ -1,7 +1,5 @@
 """Finds the transcripts in their pages. A block that opens with "```text quorums" holds the scene `quorums`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

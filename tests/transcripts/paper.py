@@ -1,7 +1,5 @@
 """The scenes of `docs/internals/paper-transcripts.md`: one for each section of the Dynamo paper."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.base.admission.background import WINDOW_MS

@@ -1,7 +1,5 @@
 """A cluster that writes down its clients' requests, and the messages of chosen types."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.base.failure import Failure

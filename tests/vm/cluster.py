@@ -1,7 +1,5 @@
 """The manual's procedures, carried out on h1, h2 and h3."""
 
-from __future__ import annotations
-
 import shlex
 import ssl
 

@@ -3,8 +3,6 @@
 Host N is hN at 10.0.0.N, on a bridge in this process's network namespace, which has no other link.
 """
 
-from __future__ import annotations
-
 import abc
 import os
 import signal

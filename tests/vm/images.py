@@ -8,8 +8,6 @@
 The manual's pip commands run here, in a chroot without a network, because they take minutes under emulation.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Light reads and writes that remember which writes were acknowledged."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

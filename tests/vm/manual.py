@@ -1,7 +1,5 @@
 """Takes commands from docs/operate, so that the hosts run what a reader would type."""
 
-from __future__ import annotations
-
 from tests.support.project.documents import DOCS, code_blocks
 
 

@@ -1,7 +1,5 @@
 """What `make vm` does with the hosts, and what must hold. Each scenario's journals stay in build/vm/runs/."""
 
-from __future__ import annotations
-
 import argparse
 import pdb
 import shutil

@@ -1,7 +1,5 @@
 """Generates the reference pages, and parts of deploy/, from the code: `make docs`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final

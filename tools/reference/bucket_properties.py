@@ -1,7 +1,5 @@
 """Generates docs/reference/bucket-properties.md from the declarations of the properties."""
 
-from __future__ import annotations
-
 from tools.reference.markdown import document, table
 
 from quorate.dynamo.ring.buckets import PROPERTIES

@@ -1,7 +1,5 @@
 """deploy/helm/values.schema.json, with which Helm refuses mistyped values. The node's settings come from the code."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

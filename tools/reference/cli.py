@@ -1,7 +1,5 @@
 """docs/reference/cli.md, generated from the help texts of the commands."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

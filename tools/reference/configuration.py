@@ -1,7 +1,5 @@
 """docs/reference/configuration.md and deploy/quorate.toml, generated from the fields of `NodeConfiguration`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

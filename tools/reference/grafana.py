@@ -1,7 +1,5 @@
 """deploy/grafana.json, generated from a list of panels, which is easier to review than Grafana's JSON."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

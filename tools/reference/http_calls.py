@@ -1,7 +1,5 @@
 """docs/reference/http.md, generated from the tables of routes and problems."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tools.reference.markdown import document, table

@@ -1,7 +1,5 @@
 """docs/reference/kv-commands.md: the commands that Quorate adds to the Redis protocol."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tools.reference.markdown import code_list, document, table

@@ -1,7 +1,5 @@
 """docs/reference/limits.md: the limits that users and operators meet, with their values from the code."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tools.reference.markdown import document, table

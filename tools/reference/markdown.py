@@ -1,7 +1,5 @@
 """The Markdown that all reference pages share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 

@@ -1,7 +1,5 @@
 """docs/reference/metrics.md, generated from the table of series."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tools.reference.markdown import document, table

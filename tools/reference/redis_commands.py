@@ -1,7 +1,5 @@
 """docs/reference/redis-commands.md: the Redis commands that a node serves, by the kind of bucket that they need."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final

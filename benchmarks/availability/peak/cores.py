@@ -1,7 +1,5 @@
 """Keeps the servers and the load generator on separate cores, and can give the servers only part of a core."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ Otherwise it reads rates from stdin, one a line. It prints a `Tick` ten times a 
 its requests, and prints how many increments of each key were acknowledged and attempted.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Checks that probes and operators reach the hosts during a peak, and that HAProxy keeps all of them."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Clients that never time out, and work beside the crowd. On Quorate, each application has its own user."""
 
-from __future__ import annotations
-
 import itertools
 import secrets
 import threading

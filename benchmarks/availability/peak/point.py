@@ -1,7 +1,5 @@
 """Measures a store's capacity, and then one peak: its goodput, the recovery from it, and the guarantees."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor

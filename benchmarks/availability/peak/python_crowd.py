@@ -5,8 +5,6 @@ deadline, which does not cover its own queue. So the application has a timeout t
 `connections` bounds the calls in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

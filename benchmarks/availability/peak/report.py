@@ -1,7 +1,5 @@
 """Prints, stores and plots the points of `goodput.py`."""
 
-from __future__ import annotations
-
 import importlib
 import json
 from dataclasses import asdict

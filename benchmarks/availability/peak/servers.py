@@ -1,7 +1,5 @@
 """Starts the servers that get a peak, and measures their processor time and memory from outside."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -3,8 +3,6 @@
 `crowd/workloads.go` and `python_crowd.py` make the requests, with the same keys.
 """
 
-from __future__ import annotations
-
 import base64
 from typing import Any, NamedTuple
 

@@ -8,8 +8,6 @@ It runs in the nodes' image, of any version, so it uses only the standard librar
 
 # ruff: noqa: T201 - the output is the job's log
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

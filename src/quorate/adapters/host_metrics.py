@@ -3,8 +3,6 @@
 It edits the text: parsing and encoding thousands of samples would keep the supervisor from accepting clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 

@@ -6,8 +6,6 @@ so it adds no cost to requests.
 Counters begin at 0 with the process. Names follow the conventions of Prometheus: base units, `_total` for counters.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from heapq import nlargest

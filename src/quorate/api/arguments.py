@@ -3,8 +3,6 @@
 Each function converts bytes to a value, or raises a `CallerError` that refers to the argument by `name`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ events gets a line, and the number of repeats is logged every `REPEAT_LOG_INTERV
 A login shows the user's name only if that user exists, because any other name may be a password in the wrong field.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Container

@@ -1,7 +1,5 @@
 """Lists the sizes of the buckets that a user may read, one page at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

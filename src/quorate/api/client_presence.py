@@ -13,8 +13,6 @@ up, because a late write can destroy an acknowledged one.
 Asking the kernel costs a system call, which a prompt request on a used connection never makes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

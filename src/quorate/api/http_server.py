@@ -6,8 +6,6 @@ It uses aiohttp's low-level server. aiohttp's router decodes a path before split
 and would cost a third of the throughput.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -4,8 +4,6 @@ They come from the nodes' counters. Where those cannot tell, as during a recount
 estimates. That may read records, so a node spends at most 1% of its time on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

@@ -11,8 +11,6 @@ so a guesser cannot lock out clients from other addresses. Users are never locke
 out.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import ipaddress

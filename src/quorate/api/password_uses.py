@@ -5,8 +5,6 @@ closed connections count for `RECENT_USE_MS`. HTTP and DynamoDB clients send the
 always count that way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple
 

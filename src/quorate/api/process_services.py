@@ -1,7 +1,5 @@
 """What the process around a node lends to operators' commands. A node in a test or simulation has none of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import msgspec

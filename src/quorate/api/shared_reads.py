@@ -6,8 +6,6 @@ it waits, and shares the next pass with all that have waited. A hundred overlapp
 A pass runs in the session of the oldest reader. If that reader's client leaves, the next one starts again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, cast
 

@@ -4,8 +4,6 @@ The TLS handshake accepts clients without a certificate, so that they get an exp
 It rejects a certificate from the wrong CA.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

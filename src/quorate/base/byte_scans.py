@@ -4,8 +4,6 @@ When mypyc compiles this module, these loops are several times faster than `byte
 `i64` is a machine integer in compiled code, and a plain `int` otherwise.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

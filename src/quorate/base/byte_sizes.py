@@ -1,7 +1,5 @@
 """Parses and formats sizes with a unit, such as 20GB."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import Decimal

@@ -4,8 +4,6 @@ Database 0 holds all ordinary buckets, and a key there is named `bucket:key`. Ea
 bucket. So bucket properties, access rights, backups and exports need no special case for databases.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.keyspace import canonical_name

@@ -4,8 +4,6 @@ A request has three outcomes: done (no error), *not done* (`CallerError`, `Condi
 *unknown* (`OutcomeUnknown`). Our own bugs raise assertions, never these classes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -7,8 +7,6 @@ The hash is MurmurHash64A (A. Appleby). The estimator is algorithm 6 of O. Ertl,
 for HyperLogLog sketches" (2017), which needs no correction for small or large counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf, log, sqrt
 from struct import Struct

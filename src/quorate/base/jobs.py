@@ -5,8 +5,6 @@ The rate covers the last minute or so, up to the moment of the report. So it fol
 zero if the job is stuck. In that first minute, only a near end is predicted, because many jobs begin with a trickle.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import Final, Literal

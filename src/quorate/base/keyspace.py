@@ -14,8 +14,6 @@ Invariants:
 - A storage key starts with its partition, so a partition is one range that is cheap to stream, hash and drop.
 """
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from typing import Final
 

@@ -7,8 +7,6 @@ much in Python, and a sample of recent requests would miss the rare slow ones.
 Histograms are never reset. Recent quantiles are computed on request, by subtracting an earlier copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ Each host has one vote, and each of its k workers has 1/k of it. So no host of t
 hosts count like their members. One voting worker for each host would need a successor whenever that worker fails.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from math import lcm

@@ -1,7 +1,5 @@
 """Bundles a node's number, its options, and its *ports*: the interfaces to clock, network and disk (`ports`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

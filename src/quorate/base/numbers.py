@@ -3,8 +3,6 @@
 Fractions use `Decimal` instead of `float`, so that 0.1 + 0.2 is 0.3, and every replica gets the same sum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Final

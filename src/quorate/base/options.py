@@ -1,7 +1,5 @@
 """The settings of a node's behaviour. Each has its unit in its name."""
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.base import limits

@@ -1,7 +1,5 @@
 """Prepares text for messages: durations, and users' text, which neither a terminal nor a shell may interpret."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

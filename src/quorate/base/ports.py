@@ -7,8 +7,6 @@ network, and an engine that forgets unsynced writes. All calls and callbacks run
 not be replayed from its seed.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum

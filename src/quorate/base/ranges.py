@@ -7,8 +7,6 @@ A correct node never sends a value that is out of range: clients' values are che
 cannot reach the end of their range.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta

@@ -4,8 +4,6 @@ A node with a full disk continues everything that frees space: it delivers hints
 tombstones. So adding nodes helps a full cluster.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -4,8 +4,6 @@ A Redis error ends with `; code=WORD`, an HTTP problem has the field `code`, and
 `code`. Within the cluster, a failure carries the `base.failure.Code` of the same name.
 """
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """Decodes the small text files that users write: configurations, passwords and keys."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ If the node stops, a waiting coroutine is never resumed. So avoid `finally` arou
 block at an arbitrary time, when it frees the coroutine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 

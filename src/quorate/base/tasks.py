@@ -12,8 +12,6 @@ its next step, or None to stay idle until it is woken. To work in slices, keep a
 The timeouts and retries of one request or connection are not tasks.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial

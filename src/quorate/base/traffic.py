@@ -5,8 +5,6 @@ period has about `SAMPLES_WANTED` samples. The gap is also randomised, or a key 
 never be sampled.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

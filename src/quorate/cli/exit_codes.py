@@ -1,7 +1,5 @@
 """The exit codes of all commands: one for each outcome that a script needs to distinguish."""
 
-from __future__ import annotations
-
 from quorate.base.errors import ConditionNotMet, OutcomeUnknown, QuorateError, SiblingsError, Unavailable
 
 OK = 0

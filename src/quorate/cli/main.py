@@ -4,8 +4,6 @@ Each command's module is imported only when it is called, so `quorate get` and `
 A `QuorateError` becomes one message on stderr and an exit code. A traceback means a bug.
 """
 
-from __future__ import annotations
-
 import importlib
 import io
 import json

@@ -1,7 +1,5 @@
 """The old feature levels (before Quorate 0.10) that the readers of stored data must still distinguish."""
 
-from __future__ import annotations
-
 from typing import Final
 
 FORMAT_1_LEVEL: Final = 2

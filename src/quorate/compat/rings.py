@@ -19,8 +19,6 @@ sides of a plan, while later levels look at each side alone. So members bootstra
 reads would move to other regions is not migrated (`misread_buckets`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ They are served unchanged, with no build step and no external resources. They ar
 by name, so a request never becomes a file path. Only the declarations of bucket properties are generated.
 """
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 import msgspec

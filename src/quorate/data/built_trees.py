@@ -4,8 +4,6 @@ The new tree of pages is built in steps, between which other requests run. One s
 it. So readers see the old value or the new one, and a failure before that write changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice

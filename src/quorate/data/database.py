@@ -1,7 +1,5 @@
 """The state that all sessions of a server share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -5,8 +5,6 @@ the attempt that commits counts. For a write that does not come from a Redis com
 event's name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The exception with which an operation ends if the store cannot carry it out, and common failures."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import CallerError

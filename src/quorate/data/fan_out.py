@@ -1,7 +1,5 @@
 """Runs an operation on each of many keys, with bounded concurrency. The keys do not change atomically."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final

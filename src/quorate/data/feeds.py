@@ -1,7 +1,5 @@
 """Reads a change feed: the keys that have changed since a cursor, each with its current value."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf
 from typing import Final, Literal, NamedTuple

@@ -14,8 +14,6 @@ nothing anyway (`metadata.undo`). Otherwise one ring change empties the buckets 
 deleted.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from itertools import filterfalse

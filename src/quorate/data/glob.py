@@ -6,8 +6,6 @@ size times text size. The pattern is not translated into one regular expression,
 time.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cached_property
 from typing import Final

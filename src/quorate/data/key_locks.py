@@ -3,8 +3,6 @@
 These locks only save work. Correctness comes from the conditional writes of `data.transactions.attempts`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 

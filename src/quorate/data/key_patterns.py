@@ -5,8 +5,6 @@ cover the default bucket and all buckets whose names can match, since `c*` match
 other database is a single bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The type of a key in the data layer, and checks of whether a bucket supports an operation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorate.base.errors import CallerError

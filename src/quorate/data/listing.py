@@ -3,8 +3,6 @@
 They list the keys page by page, check the user's rights for each page, and stop if the client disconnects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

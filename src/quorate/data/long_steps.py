@@ -4,8 +4,6 @@ A plain pause is not enough: if a hundred operations pause together, they all re
 So the operations take turns.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -5,8 +5,6 @@ keys or in neither, and a failure leaves it in both. They cannot wait for a move
 only strings store a shared time, and because a move must keep the writes that race with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ A get returns only the roots. Pages are immutable, so everything below these roo
 has the pages locally, and other nodes fetch those that they need.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """The check of a user's rights, which all front ends share."""
 
-from __future__ import annotations
-
 from quorate.base.errors import Forbidden
 from quorate.interface.calls.need import Need as Need  # noqa: PLC0414
 from quorate.metadata.users import Account

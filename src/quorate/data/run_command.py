@@ -5,8 +5,6 @@ This lies above the commands. Their reads and writes pass through `session`, whi
 - A command's writes are announced when it ends (`events`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base import steps

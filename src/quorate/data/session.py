@@ -7,8 +7,6 @@ It applies the rules that are the same for every command and protocol:
 - Notifications: its writes are recorded, for `run_command` to announce.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from math import ceil

@@ -1,7 +1,5 @@
 """The settings of a session, which its forks inherit as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

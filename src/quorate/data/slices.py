@@ -1,7 +1,5 @@
 """Processes long lists one slice at a time, and lets other requests run between the slices."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """A set of Redis Cluster slots, to which a client can limit its listings and counts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

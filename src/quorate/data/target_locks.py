@@ -1,7 +1,5 @@
 """Locks an always-writable key at its coordinator, for a command that reads the key and then stores a result in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 An *expiry* is in Unix milliseconds, and a *ttl* in milliseconds from now. Both can also be `NEVER` or `BUCKET`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Clients that wait for the same thing form a queue. Only the first client tries t
 would find nothing too. A queue has one watch on its key, so an idle queue costs one read a second, whatever its length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Final, Protocol
 

@@ -3,8 +3,6 @@
 The paper has no flow control, so `BulkSender` sends immediately. The server replaces it with `node.common.links`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Any

@@ -3,8 +3,6 @@
 The server calls the same steps in the same order, with others between them (`node.available.plain.path`).
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash

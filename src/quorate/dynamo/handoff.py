@@ -8,8 +8,6 @@ If the replica stays away for `hint_home_awaited_ms`, its hints are *redirected*
 and it gets the writes later through anti-entropy.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ After a long pause of its event loop or its machine, a node sees all requests ti
 first, or it would suspect every peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import ClassVar
 

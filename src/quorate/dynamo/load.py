@@ -1,7 +1,5 @@
 """Measures a node's load and its clients' latency, and limits further work accordingly (SOSP 2007, §6.5)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.admission.background import BackgroundAdmission

@@ -4,8 +4,6 @@ It serves gets and puts of opaque values, keeps siblings, hands off hints, and r
 `dynamo.coordinator` next. The server assembles the same parts in `quorate.node.node`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate import __version__

@@ -1,7 +1,5 @@
 """The components of a node that its coordinator, replica, hinted handoff and repair all use."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.node_ports import Ports

@@ -1,7 +1,5 @@
 """The data types of get and put requests, and of their results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated
 

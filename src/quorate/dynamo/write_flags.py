@@ -1,7 +1,5 @@
 """The flags of a replicated write. They determine how a replica merges the write, and are also stored in hints."""
 
-from __future__ import annotations
-
 from typing import Final
 
 FLAG_FSYNC: Final = 1

@@ -1,7 +1,5 @@
 """What a node can find out about where writes are stored: for WAIT, WAITAOF, SAVE, LASTSAVE and INFO."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 

@@ -7,8 +7,6 @@ a copy later lists it too. So a reader misses no key while members fail, join an
 A feed is not a replicated log, because writers would then need a majority, even in always-writable buckets.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Sequence
 from typing import Annotated, Final, NamedTuple

@@ -1,7 +1,5 @@
 """What a worker reports for its whole host, to requests that arrive at the host's shared HTTP address."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

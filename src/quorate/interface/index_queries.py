@@ -1,7 +1,5 @@
 """The request that an index query sends to the replicas, and the merging of their answers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Final, Literal
 

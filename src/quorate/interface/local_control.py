@@ -4,8 +4,6 @@ The supervisor process, `quorate up`, can pause, kill, cut off, wipe and add nod
 of these nodes, which forwards it to the supervisor. Nodes that were started in any other way do not support this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, Protocol, get_args
 

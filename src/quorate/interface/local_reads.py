@@ -1,7 +1,5 @@
 """Reads of `conflicts=none` buckets that stay within the node's region, and so may return old values."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from quorate.dynamo.requests import GetReply, GetRequest

@@ -3,8 +3,6 @@
 A node is given by its name or id. To select all worker processes of a host, give the common prefix of their names.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

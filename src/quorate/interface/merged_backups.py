@@ -13,8 +13,6 @@ node decides this from the copies of all replicas, because a single replica may 
 `outcome_of` classifies what the merge did to a key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 from functools import reduce

@@ -4,8 +4,6 @@ It keeps no keys, only their buckets and partitions, so its size is bounded. An 
 as its bucket's quorum has. Any further copy counts only once `Durability.count_copies` has confirmed it.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

@@ -11,8 +11,6 @@ transaction.
 Members that have lost their disks (*emptied* members, `LostDisks`) count like members that are removed by force.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """What front ends need to know about `max_size` and `maxmemory` (`node.common.parts.quotas`)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The interface through which a node passes an operator's command to a member that the operator cannot reach."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -5,8 +5,6 @@ Transactions pause while each member takes a *pin*, a point-in-time view of its 
 its replicas, and resolves unfinished transactions from the same pins.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple, Protocol
 
 from quorate.base.failure import Failure

@@ -7,8 +7,6 @@ Buckets with `conflicts=none` order their writes by consensus. A bucket's *epoch
 deleting or replacing the bucket starts a new one. A counter is stored as *shards*, one for each node that adds to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 

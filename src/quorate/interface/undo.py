@@ -1,7 +1,5 @@
 """What a node offers for undoing flushes and deletions (`metadata.undo`), and the documents that describe them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

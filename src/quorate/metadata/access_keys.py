@@ -7,8 +7,6 @@ Backups contain the hashes. To keep a backup from revealing access keys, they al
 key (`metadata.secrets`), which backups lack. Rotating the cluster's secrets therefore replaces all access keys.
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import b32encode
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the ring stores about automatic replacement (`node.admin.replacement`): the delay, spares and past plans."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -17,8 +17,6 @@ Epochs are needed because simply deleting a bucket's key range would not work: b
 that was down would bring the records back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Annotated, Final, Literal
 

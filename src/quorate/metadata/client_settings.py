@@ -4,8 +4,6 @@ The waiting node sends a digest of each, keyed by its id. Each member compares t
 only the names that differ. So no password or digest is stored, shown, or sent to a waiting node.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Mapping, Sequence
 

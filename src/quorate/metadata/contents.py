@@ -8,8 +8,6 @@ Its two *sides* are the states before and after it (`dynamo.ring.transition`).
 rename a field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Annotated, Final

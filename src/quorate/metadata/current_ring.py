@@ -13,8 +13,6 @@ members try to connect once a second. So if a single-host store may have been re
 `RESTORED_HOST_WAIT_MS` for them before it serves.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any, Final

@@ -5,8 +5,6 @@ stored ring or a backup alike. A release therefore changes a default by storing 
 and in the ring that migrates an older one, or raises its feature level.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ Raising it cannot bring tombstones back. If it rises from one hour to a day at n
 forgotten. The ring records 11:00 as the bucket's *low-water mark*, and at 15:00 the checks trust four hours.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import UNSET

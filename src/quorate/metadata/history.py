@@ -1,7 +1,5 @@
 """The ring's setting for the *history*: the archive of changes from which any second can be restored."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

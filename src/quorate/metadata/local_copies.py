@@ -7,8 +7,6 @@ The result is a `BucketView` with those members as its replicas, and r=1. Gets, 
 usual.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.keyspace import ALL_BUCKETS

@@ -1,7 +1,5 @@
 """The messages for joining a cluster, probing members, and following a ring change (a *plan*, see `plans`)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """The Redis settings that apply to the whole cluster, and are therefore stored in its metadata."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

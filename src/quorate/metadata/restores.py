@@ -13,8 +13,6 @@ Rejected alternatives:
 - Loading into the live epoch. An abort would have to delete keys, and expiry and eviction would act on half a bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 

@@ -9,8 +9,6 @@ version 6 stays valid for the keys of `t` until version 7, and for all other key
 A node knows only the rings that it has used since it started, so every participant in the work must check for itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

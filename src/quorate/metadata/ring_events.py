@@ -1,7 +1,5 @@
 """Describes the difference between two rings in an operator's words, for the log and the dashboard's events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 from typing import Final

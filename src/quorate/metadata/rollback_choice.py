@@ -1,7 +1,5 @@
 """Chooses the change that a rollback reverts. A rollback hides live keys, so each function refuses to guess."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import CallerError

@@ -11,8 +11,6 @@ The id of a joining node is derived from a public key, and the node must prove t
 anyone with the cluster secret could claim a member's id, and receive the membership key.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The limits on size that a ring sets: each bucket's `max_size`, and `maxmemory` for all Redis databases together."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -9,8 +9,6 @@ the older one, the entry is marked `flushed_again`. Further small flushes would 
 therefore delete key by key, which keeps test suites fast. `undo_losses` records what is dropped early.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Records the deleted keys that `undo` has not kept for its full time, so that a rollback can name them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Final

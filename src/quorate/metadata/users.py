@@ -11,8 +11,6 @@ as scrypt hashes. The scrypt parameters are constants, so a stored hash cannot m
 Generated passwords have 256 random bits, so one round of SHA-256 suffices, and logins with them are fast.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Callable, Mapping, Sequence

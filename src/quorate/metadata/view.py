@@ -4,8 +4,6 @@
 *serves* requests: its ring must be known to be current, and its clock must agree with those of the other hosts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Explains how a migration to `LEVEL_0_15` moves the majority that changes of the ring need."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from quorate.base.feature_level import LEVEL_0_15

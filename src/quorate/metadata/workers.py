@@ -7,8 +7,6 @@ keeps the replicas of a key on different machines.
 An exact name or id always means that one node. Members on different hosts are never treated as workers of one host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 

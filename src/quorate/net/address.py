@@ -1,7 +1,5 @@
 """Parses and formats network addresses: `host:port` and `[IPv6]:port`. Host names are not resolved here."""
 
-from __future__ import annotations
-
 import re
 
 from quorate.base.errors import CallerError

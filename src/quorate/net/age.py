@@ -13,8 +13,6 @@ seem old, and its requests would be dropped for a thousand times as long. The re
 But the suspended node sees frames arrive impossibly early, so it ends the connection, and both sides start afresh.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -4,8 +4,6 @@ Each message selects its own checks (`PeerMessage.check`). They reject what no n
 a partition that does not exist. Whether a valid message is still up to date is for its handler to decide.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

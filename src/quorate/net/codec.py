@@ -4,8 +4,6 @@ msgspec checks every type and range while it decodes. It allocates memory only f
 peer cannot exhaust memory by declaring a huge list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import reduce
 from operator import or_

@@ -4,8 +4,6 @@ A compressed body starts with zlib's header byte, which no list of messages star
 and the sender can skip bodies that are small or do not shrink.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

@@ -3,8 +3,6 @@
 A message that fails its checks raises `PeerError` before any handler sees it, and the transport closes the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 Dozens of such requests can arrive in one frame. Handling them all in one iteration would delay every client.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

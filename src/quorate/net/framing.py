@@ -12,8 +12,6 @@ Invariants:
 - A bytearray is never resized after a body was sliced from it, because a logged traceback may keep that view alive.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final

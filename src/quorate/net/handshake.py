@@ -29,8 +29,6 @@ and carry an HMAC (`HandshakeRefused.proven`).
 `Hello` only ever gains fields at its end, so any two releases can at least tell each other why they are incompatible.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, StrEnum

@@ -18,8 +18,6 @@ About 1.3 s later, every node has closed its 16 connections to that host.
 Time counts only while this node runs, so it does not mistake its own stall for a dead peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ On the wire, a message is a msgpack array that begins with the message's tag. Ev
 A new field goes at the end and has a default, so that neighbouring releases understand each other.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import ClassVar, Final
 

@@ -8,8 +8,6 @@ it is set while a tick is overdue, as after a stall.
 If an operation raises an exception, the others still run, and the exception is raised afterwards.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

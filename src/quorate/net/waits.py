@@ -1,7 +1,5 @@
 """Awaitable timers and combinators for a node's coroutines, which `base.steps` runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any

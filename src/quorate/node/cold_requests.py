@@ -9,8 +9,6 @@ keys of a transaction. The request then waits for them and runs again (`replica.
 `node.consistent.groups.executor`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The codec for all messages between nodes. To add a message, define it in one of the modules listed below."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.gossip import gossip as gossip_protocol

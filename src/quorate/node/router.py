@@ -15,8 +15,6 @@ Deleting or replacing a bucket starts a new *bucket epoch*, whose keys are store
 first rewrites the request to use the name of the bucket's current epoch (`node.common.buckets.live_buckets`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -8,8 +8,6 @@ If it has not remembered the clock, the replica reports the elements to the put'
 or, if they may be newer than the put, reports the put's outcome as unknown.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final

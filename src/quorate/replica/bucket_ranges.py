@@ -1,7 +1,5 @@
 """Finds the buckets in a node's records without reading all their keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from quorate.base.keyspace import prefix_end

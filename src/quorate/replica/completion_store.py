@@ -1,7 +1,5 @@
 """Stores a replica's *completion records*, which list the data that recent pops have returned (`values.crdt.takes`)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence, Set
 from typing import Final, NamedTuple

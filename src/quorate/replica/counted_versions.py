@@ -5,8 +5,6 @@ read (`values.versions.shared_times`). But a racing delete may have reported tha
 has replaced all trace of it in the record. One replica coordinates all deletes of a key, so its memory can decide.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from xxhash import xxh3_64_intdigest

@@ -6,8 +6,6 @@ Smaller records are cheaper to decode than to cache, unless they refer to a tree
 The cache has a young and an old half. A hit moves a key to the young half, and evictions come from the old one.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import MIB

@@ -7,8 +7,6 @@ The *reserve* is the space that the storage engine needs for flushes and compact
 2. Within the reserve, or below `disk_free_fraction_min`, the node stores nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Gives a write of a collection's or a counter's *elements* its actor and time, on the coordinator."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Extends the paper's hint store (`dynamo.store.hints`) for `conflicts=none` buckets and for retried writes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.base.node_ports import Ports

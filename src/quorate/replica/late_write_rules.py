@@ -20,8 +20,6 @@ Two absent hosts could acknowledge writes together, so in that case the bucket c
 (`could_acknowledge`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 

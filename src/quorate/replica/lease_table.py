@@ -28,8 +28,6 @@ the node does not know that it was away. Redoing a write that proves to be concu
 which may already be acknowledged.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS

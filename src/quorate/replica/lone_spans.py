@@ -6,8 +6,6 @@ Other members may have replaced the bucket meanwhile. The lone writes must then 
 span.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -7,8 +7,6 @@ A write *ends* an earlier write by listing that write's id, which hides any retr
 A record's *marker* is the oldest actor that this node may reuse for the key (`dynamo.versions.actor`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -11,8 +11,6 @@ saved after it. A crash in between causes a rebuild of that partition.
 Pages and timers are left to their collectors, as after any removal. Index rows are not, so the bucket must have none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

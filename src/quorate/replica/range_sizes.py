@@ -1,7 +1,5 @@
 """Finds the empty and the large ranges of a store, from the size counters where they suffice."""
 
-from __future__ import annotations
-
 from quorate.replica.sizes.counters import SizeCounters, is_shared
 from quorate.replica.streamer import Range, RangeStreamer
 from quorate.storage.envelope import HEADER_BYTES

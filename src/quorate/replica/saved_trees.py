@@ -8,8 +8,6 @@ Nothing here needs an fsync: a power failure loses only the latest batches, and 
 lost together. A partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its records.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from struct import unpack

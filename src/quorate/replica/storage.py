@@ -1,8 +1,6 @@
 """The server's local storage. It extends the records, trees and hints of `dynamo.store.storage` with the stores of all
 other features."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

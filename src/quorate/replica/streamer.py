@@ -12,8 +12,6 @@ event loop in which it was read. Other work runs between any two chunks. A scan 
 after `stop`, a scan is suspended for good, so no job mistakes a part of a range for all of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Extends how records are decoded and merged (`dynamo.versions.values`) to collections and retried writes."""
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.base.steps import Wait

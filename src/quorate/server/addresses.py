@@ -1,7 +1,5 @@
 """Classifies addresses: whether other machines can reach one, whether it can be advertised, and its admin port."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from quorate.base.errors import CallerError, StartupError

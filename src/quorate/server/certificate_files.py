@@ -1,7 +1,5 @@
 """Reads and checks the certificate that a node shows to clients."""
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 import time

@@ -5,8 +5,6 @@ misspelled one would silently mean the default. The node's identity is in its da
 `settings/exposure.py` has the rules for ports that other machines can reach.
 """
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path

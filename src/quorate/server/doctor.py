@@ -5,8 +5,6 @@ would refuse a start. They take only seconds, whatever is broken: the disk is me
 threads that the process does not wait for.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

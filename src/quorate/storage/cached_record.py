@@ -1,7 +1,5 @@
 """An entry of `record_cache`. It has its own module because a compiled module cannot define a struct."""
 
-from __future__ import annotations
-
 import msgspec
 
 

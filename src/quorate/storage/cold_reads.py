@@ -8,8 +8,6 @@ Each piece of parked work names its *lanes*, which are usually its keys. Work th
 arrival.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

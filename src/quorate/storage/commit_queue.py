@@ -12,8 +12,6 @@ costs more than an unsynced write. Requesting an fsync only after the previous o
 an eighth, with 64 puts in flight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 

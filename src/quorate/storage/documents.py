@@ -1,7 +1,5 @@
 """A node's metadata documents (`Space.META`). Each has a checksum, which reveals a torn or damaged one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

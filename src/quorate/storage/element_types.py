@@ -10,8 +10,6 @@ that takes effect only on expiry.
 HLC is the hybrid logical clock. Tags and the order of fields are part of the stored format.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -3,8 +3,6 @@
 `at` is the position of a value's first byte. The functions raise `IndexError` if the value is not what they expect.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

@@ -13,8 +13,6 @@ The engine's own block checksums are not enough: they do not protect a record af
 show which record is damaged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final

@@ -4,8 +4,6 @@ The engine counts its writes, so this covers those that bypass the commit queue,
 node syncs nothing. A write that was already synced causes one needless sync, which has no data to flush.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -10,8 +10,6 @@ last. A hit in the young dict moves nothing. Dropping the old dict all at once w
 Invariant: the cache holds what the engine will hold once the queued batch is written. A failed batch clears it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

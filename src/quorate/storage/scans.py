@@ -3,8 +3,6 @@
 A scan always reads on the event loop. Unlike a get, it cannot have its rows read by a background thread.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """What a node knows about damage to its store's files (`server.directory.healing`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A busy or paused event loop also delays the end of a sync, and must not be mista
 in ticks of a timer, and a tick that comes late counts for little. The timer runs only while a sync is unfinished.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

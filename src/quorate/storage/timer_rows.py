@@ -6,8 +6,6 @@ The owner writes and deletes the rows, in the batch of the change that they belo
 of deleted rows, which the engine is slow to skip. So scans begin at a lower bound that is kept in memory.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.ports import Engine, Space

@@ -4,8 +4,6 @@ A power cut would undo such a write, and with it any reply that rests on it. The
 asks for an fsync, whatever their buckets. The keys of a batch whose fsync has failed stay for good.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable
 from typing import Any, Final

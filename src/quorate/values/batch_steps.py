@@ -1,7 +1,5 @@
 """What a batch on one always-writable key adds to its puts (`node.available.merging.batches`)."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated, Final
 

@@ -38,8 +38,6 @@ An empty bucket can change without a plan. The ring lists it as `switching`, and
 READ_OLD. If the bucket is still empty when every member uses that ring, it gets the new mode.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from msgspec.structs import replace

@@ -1,8 +1,6 @@
 """The structs that transactions store in `conflicts=none` records. `values.transactions.protocol`
 explains how they are used."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The type, size and TTL of a key. `MEMORY USAGE`, `quorate top` and the dashboard all show these figures."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from quorate.dynamo.requests import GetResult

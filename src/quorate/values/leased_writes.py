@@ -1,7 +1,5 @@
 """Classifies the writes that cannot merge in an always-writable bucket, and so need a lease on their key."""
 
-from __future__ import annotations
-
 from quorate.values.elements.changes import (
     ADD,
     ASSIGN,

@@ -1,7 +1,5 @@
 """The vocabulary of a *run*: puts that start together, and must take effect in order (`node.available.put_runs`)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 Buckets with `conflicts=none` order their writes by consensus. A *pop* removes and returns an element, as LPOP does.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

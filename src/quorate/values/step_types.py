@@ -4,8 +4,6 @@
 (`node.consistent.lock_table`), or 0 if it has none.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

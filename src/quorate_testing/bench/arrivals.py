@@ -13,8 +13,6 @@ event loop has no finer timers, and busy waiting would take a core from nodes on
 Rejected: random (Poisson) arrivals. They are more realistic, but make short runs harder to compare.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

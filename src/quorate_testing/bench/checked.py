@@ -6,8 +6,6 @@ more. Each put passes the latest context that its writer has seen, so a put with
 cannot replace a later one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

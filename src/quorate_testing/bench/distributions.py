@@ -6,8 +6,6 @@ synthetic databases" (SIGMOD 1994): each draw costs one random number and one ex
 YCSB's, so different keys are the hottest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sized
 from random import Random
 from typing import Final

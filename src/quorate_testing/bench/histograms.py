@@ -4,8 +4,6 @@ Values are microseconds with three significant digits. The counts of the buckets
 negative number stands for that many empty buckets.
 """
 
-from __future__ import annotations
-
 import base64
 import struct
 import zlib

@@ -4,8 +4,6 @@ Every key is written once before anything is measured, so each get finds a value
 the previous value, whoever wrote it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -4,8 +4,6 @@ On the percentile axis, 90%, 99% and 99.9% are equally far apart, so the slowest
 median.
 """
 
-from __future__ import annotations
-
 import importlib
 import math
 from pathlib import Path

@@ -4,8 +4,6 @@ The processes connect on their own. Each phase starts when all of them have comp
 results are added up. They stop on Ctrl-C, on SIGTERM, and when their parent process exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import signal

@@ -7,8 +7,6 @@ Latencies have a resolution of 1 µs, or of 100 µs from 100 ms upwards. Counts 
 without loss. Failed operations have no latency, and are counted by the class of their error.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter, defaultdict

@@ -4,8 +4,6 @@ It is JSON, with the options, the machine, the figures and the histograms of a r
 is safe to share. The structs here declare only the fields that this package reads; others are ignored.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import time

@@ -6,8 +6,6 @@ it has read. Updates of one key do not wait for each other, or the load generato
 hottest key.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Callable

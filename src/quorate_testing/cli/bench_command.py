@@ -1,7 +1,5 @@
 """`quorate bench`: measures throughput and latency of a running cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`quorate bench compare` and `quorate bench plot`: read the files that `quorate bench --output` wrote."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 An interrupt ends the batch, and prints the summary of the finished runs.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import json
 import math

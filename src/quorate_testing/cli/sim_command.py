@@ -4,8 +4,6 @@ A failing seed is reported immediately, with the command that replays it. Progre
 `sim_batch.py` prints batches, and `sim_single_run.py` prints single runs.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from itertools import chain

@@ -1,7 +1,5 @@
 """Prints one simulated run: its verdict, its transcript, or the smallest run that fails in the same way."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 

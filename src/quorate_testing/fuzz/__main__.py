@@ -6,8 +6,6 @@
 Exit code 1: something was found. Equal seeds send equal messages.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """Limits on the processor time of one iteration of the event loop, and on the process's memory growth."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from time import thread_time
 

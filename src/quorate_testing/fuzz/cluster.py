@@ -3,8 +3,6 @@
 The simulator's own cluster is not used, because its observers would report the fuzzer's records as violations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

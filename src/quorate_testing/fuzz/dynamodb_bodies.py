@@ -4,8 +4,6 @@ The first requests of a run are often large. Later ones seldom are, so that a lo
 requests.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.dynamodb import service

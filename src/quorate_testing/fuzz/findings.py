@@ -1,7 +1,5 @@
 """The findings of a fuzzer: unexpected exceptions and failed checks."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 from collections.abc import Iterator

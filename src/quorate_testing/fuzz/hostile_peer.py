@@ -8,8 +8,6 @@ A node may refuse a message and close the connection, or carry it out. It must n
 `FuzzCluster.check` afterwards. Writes, deletes and ring decisions are not findings, because any member may make them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Sends valid and malformed requests to the HTTP port of a simulated node."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -3,8 +3,6 @@
 Most run in Lua states with little memory, so that allocations fail in many places. A crash in Lua ends the process.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.resp import replies

@@ -1,8 +1,6 @@
 """Generates plausible field values for peer messages: the receiver's own keys, request ids, rings and records, and
 slightly wrong versions of them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Sends valid and malformed commands to the client port of a simulated node, before and after login."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.resp.commands import ALL_COMMANDS

@@ -1,7 +1,5 @@
 """A fake asyncio transport, for feeding bytes to a server without a network."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

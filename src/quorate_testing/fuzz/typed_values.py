@@ -1,7 +1,5 @@
 """Generates wire values for msgspec types. Most are at the ends of their range, and a few are outside it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from typing import Any, Final
 

@@ -11,8 +11,6 @@ The storage workload has these phases, in virtual time:
 - The checks inspect the history.
 """
 
-from __future__ import annotations
-
 import logging
 import traceback
 from collections.abc import Callable, Iterator

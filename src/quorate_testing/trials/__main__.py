@@ -7,8 +7,6 @@ Exit code 1 means that a check failed; the trial's folder is then kept, and its 
 machine or user cannot run is reported as skipped, with the reason, and does not count as a failure.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

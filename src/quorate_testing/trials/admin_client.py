@@ -4,8 +4,6 @@ The client library is not used, because it chooses the node itself. Each command
 a stopped node cannot block a trial.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

@@ -7,8 +7,6 @@ Rejected: libfaketime (it also moves the monotonic clock by default, and must be
 offset only monotonic clocks, and only before a process starts).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ A node has at most one process, and `close` ends them all. If the trial itself i
 (`node.die_with_parent`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

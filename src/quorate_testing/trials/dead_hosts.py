@@ -1,7 +1,5 @@
 """The one-fault check on real hosts, of which two die for good. No command is given after `auto-replace`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 It never retries, so each outcome is the reply of one node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

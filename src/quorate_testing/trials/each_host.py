@@ -3,8 +3,6 @@
 While a host is down, the others must flush a bucket and change its settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

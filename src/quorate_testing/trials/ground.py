@@ -4,8 +4,6 @@ If this machine or user lacks something that a trial needs, the trial is skipped
 is cleaned up, however the trial ends.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ It uses only what an operator could: the nodes' status, `/readyz`, and `KV.REPAI
 wait has a timeout, whose error says what is still missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

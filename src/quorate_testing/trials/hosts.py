@@ -3,8 +3,6 @@
 Each host has a network namespace, and uses the standard ports there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

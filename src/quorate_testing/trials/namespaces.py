@@ -15,8 +15,6 @@ Rejected: rules on loopback. All nodes share one address there, so a rule could 
 connections have random ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

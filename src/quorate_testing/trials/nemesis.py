@@ -14,8 +14,6 @@ trial's seed. It undoes its fault before it returns, and `healing.py` restarts a
 Faults stay within what the store promises: no disk is lost, so no acknowledged write may ever be.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

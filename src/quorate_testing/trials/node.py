@@ -5,8 +5,6 @@
 It dies with the process that started it, even while it is paused and cannot notice that its stdin has ended.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable

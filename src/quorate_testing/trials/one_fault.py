@@ -1,7 +1,5 @@
 """The one-fault check (`sim/one_fault/clients.py`) on real hosts. A real Redis gives the right replies."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import shutil

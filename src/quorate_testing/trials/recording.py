@@ -15,8 +15,6 @@ META is not recorded, because no check needs it. Rejected: polling the stores (i
 RocksDB's own log (its format is private, and it is deleted as it goes).
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import time

@@ -13,8 +13,6 @@ cuts the region off. ARP entries are permanent, so packets to a region that is c
 instead of failing with an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

@@ -5,8 +5,6 @@ through the client library, with its usual retries, and converts the replies. Ti
 CLOCK_MONOTONIC.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final

@@ -11,8 +11,6 @@ A batch that was in flight during a kill counts if the next process found it. Ot
 its dots may be issued again.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path

@@ -10,8 +10,6 @@ the stores, side files and logs.
 A seed repeats a trial's choices, but not its timing. Reproduce a finding in the simulator.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

@@ -8,8 +8,6 @@ library, and slow down every packet), and a proxy for each pair of nodes (proxie
 packets).
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

@@ -7,8 +7,6 @@ The faults continue during the join and the leave.
 first as a whole into a new cluster, and the others bucket by bucket under new names.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -12,8 +12,6 @@ their dots (a faulty node could misreport them). A seed repeats a trial's choice
 finding in the simulator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from typing import Final

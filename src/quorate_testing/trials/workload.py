@@ -12,8 +12,6 @@ quadratic time.
 Replies are stored as received, because their dots are known only from the nodes' recorded disk writes (`verdict.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Seeded requests of DynamoDB's API, valid and invalid, and a client that sends them as they are."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import random

@@ -3,8 +3,6 @@
 It needs conda-forge's `opentofu` and `terraform-provider-aws` in one prefix, with that prefix's `tofu` on the PATH.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from functools import partial

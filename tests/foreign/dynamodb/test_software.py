@@ -1,7 +1,5 @@
 """Software that expects DynamoDB works unchanged, and seeded requests get the replies that dynalite or moto give."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """No acknowledged write is lost while members join, leave or are removed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

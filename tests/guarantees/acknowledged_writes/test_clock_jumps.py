@@ -1,7 +1,5 @@
 """A host whose clock jumps deletes nothing early, through any command or background task."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.options import NodeOptions

@@ -1,7 +1,5 @@
 """Every key has as many copies as its bucket asks for, and no node drops the last one."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """If one side extends a key's TTL and the other lets it expire, the key survives."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

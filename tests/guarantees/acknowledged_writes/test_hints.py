@@ -1,7 +1,5 @@
 """A write that only a fallback holds reaches its replicas, whatever fails in between."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

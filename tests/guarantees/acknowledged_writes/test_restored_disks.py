@@ -3,8 +3,6 @@
 If it did, the other replicas would take its next write for an old one, and drop it.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from typing import Any, NamedTuple

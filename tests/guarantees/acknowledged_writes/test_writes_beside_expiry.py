@@ -1,7 +1,5 @@
 """A write removes only what its client has seen, even if another part of the key has expired."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

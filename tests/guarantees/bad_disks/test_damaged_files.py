@@ -1,7 +1,5 @@
 """A node with a damaged file starts with correct values and reports what is missing, or refuses to start."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

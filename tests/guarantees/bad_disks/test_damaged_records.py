@@ -1,7 +1,5 @@
 """A damaged record, hint or document is never returned, blocks no other, and is repaired."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

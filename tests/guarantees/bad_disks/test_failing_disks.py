@@ -1,7 +1,5 @@
 """A node whose disk fails, fills up or vanishes acknowledges nothing more, and the other nodes take its writes."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

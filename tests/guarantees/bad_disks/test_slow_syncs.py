@@ -1,7 +1,5 @@
 """A slow or hung disk is one faulty host: nothing waits for it, operators see it, and it returns when it recovers."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

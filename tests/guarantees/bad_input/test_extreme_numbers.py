@@ -1,7 +1,5 @@
 """No number in a request decides how long it runs, apart from the size of its result."""
 
-from __future__ import annotations
-
 import json
 from http.client import HTTPConnection
 from urllib.parse import quote

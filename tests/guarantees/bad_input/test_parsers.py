@@ -1,7 +1,5 @@
 """Any bytes from a client, a peer or a file are read, or refused with a typed error."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import socket

@@ -1,7 +1,5 @@
 """No client can use up a node's memory, connections or file descriptors."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tracemalloc

@@ -1,7 +1,5 @@
 """Long work ends when its client has given up, and is never half-applied."""
 
-from __future__ import annotations
-
 from functools import partial
 from operator import contains
 

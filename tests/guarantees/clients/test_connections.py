@@ -1,7 +1,5 @@
 """The Python clients find their own cluster behind bad seeds, and never write to another."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

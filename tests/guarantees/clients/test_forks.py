@@ -3,8 +3,6 @@
 Most tests run this file as a program, because a test process has threads and must not fork.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """A client stays usable if an exception, such as Ctrl-C, interrupts a call before any of its instructions."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import signal

@@ -1,7 +1,5 @@
 """A change of `conflicts`, or a restore, neither revives a deleted or expired value nor drops a live one."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

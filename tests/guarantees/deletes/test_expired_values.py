@@ -1,7 +1,5 @@
 """Expired values give back their bytes within minutes. That loses no extension or write, and revives nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.keyspace import storage_key

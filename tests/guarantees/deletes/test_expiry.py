@@ -1,7 +1,5 @@
 """An expired value stays expired on every node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Redis clients neither see nor damage the keys of tables and functions."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.data import listing

@@ -1,7 +1,5 @@
 """A node that returns with an old disk, or old memory, brings no deleted value back."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

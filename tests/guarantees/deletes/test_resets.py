@@ -1,7 +1,5 @@
 """A delete of a counter or HyperLogLog permanently removes the additions that it has seen, and keeps the others."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.hyperloglog import REGISTER_COUNT, estimate, registers_of

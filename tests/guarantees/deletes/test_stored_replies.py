@@ -1,7 +1,5 @@
 """Replies that are stored for retries neither show nor preserve a deleted value, and a late retry never runs twice."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A tombstone stays until no replica, hint or message can bring the deleted value back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import combinations
 

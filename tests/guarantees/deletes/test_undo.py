@@ -1,7 +1,5 @@
 """A flush or deletion can be undone as a whole, for a bounded time and in bounded space."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Two clusters never merge, and a copy of a node never takes the place of its original."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

@@ -1,7 +1,5 @@
 """A member whose disk was restored or emptied neither forms a cluster of its own nor votes twice."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

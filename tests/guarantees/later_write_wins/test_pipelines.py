@@ -1,7 +1,5 @@
 """A connection's later write wins over its earlier one, and its commands on one `{tag}` take effect in order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

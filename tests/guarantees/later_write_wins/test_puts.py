@@ -1,7 +1,5 @@
 """Of two acknowledged puts the later one stays, whatever the clocks show and whichever nodes coordinate."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import reduce

@@ -1,7 +1,5 @@
 """A put that races with a write to a counter or collection comes wholly before or after it."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The second round of a put never undoes a write that has read the put's value."""
 
-from __future__ import annotations
-
 import random
 from functools import reduce
 from itertools import permutations

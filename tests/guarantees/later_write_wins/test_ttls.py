@@ -1,7 +1,5 @@
 """The later change of a TTL wins, and a change of a TTL never undoes a write."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 from typing import Any

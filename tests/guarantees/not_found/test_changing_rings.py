@@ -1,7 +1,5 @@
 """No read misses an acknowledged write while the members, `n`, `r` or `w` change."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from typing import Any
 

@@ -1,7 +1,5 @@
 """ "Not found" needs answers from r complete replicas. Fallbacks and incomplete replicas do not count."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A write is done, not done or unknown, and each of these answers is true."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

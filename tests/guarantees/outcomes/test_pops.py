@@ -1,7 +1,5 @@
 """The element of a pop reaches its client, is named in the error, or stays for another client."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

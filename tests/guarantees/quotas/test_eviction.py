@@ -1,7 +1,5 @@
 """A cache takes every write, stays near its size, and evicts only what its policy allows."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A full bucket refuses growth as a whole, can still be drained, and leaves other buckets alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.interface.membership import Leave

@@ -1,7 +1,5 @@
 """A retried put or delete of a whole collection keeps the writes that came after its first attempt."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A write that replaces a retried write replaces all its attempts, also those that arrive later."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 from typing import Any

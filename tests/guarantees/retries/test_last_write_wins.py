@@ -1,7 +1,5 @@
 """Under last-write-wins, a write that has lost stays in the record for its operation ids, and is never shown."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """A retry that arrives after any number of later writes does not bring its value back."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

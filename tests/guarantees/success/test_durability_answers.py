@@ -1,7 +1,5 @@
 """WAIT, WAITAOF, SAVE, LASTSAVE and INFO never report more copies, or more on disk, than the nodes really have."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """An import's deletes remove their keys once, and can remove nothing of a table but its items."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

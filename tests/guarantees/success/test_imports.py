@@ -1,7 +1,5 @@
 """An export and an import reproduce every value, with its TTL and the order of its siblings."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """A part of an imported collection continues only that collection, or the import reports it."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An interrupted import stores each key whole or not at all, even if values expire before it is resumed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

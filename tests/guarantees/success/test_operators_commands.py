@@ -1,7 +1,5 @@
 """An operator's command that cannot finish names the member that it waits for, and the advice works."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

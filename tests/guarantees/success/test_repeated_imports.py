@@ -1,7 +1,5 @@
 """An import replaces what imports have written, and no client's write unless it is told to."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Until a restore is finished or aborted, no client finds its keys missing, or builds on that."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 from typing import Any
 

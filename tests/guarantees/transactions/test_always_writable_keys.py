@@ -1,7 +1,5 @@
 """In always-writable buckets, a command or MULTI on several keys acts as one, or is refused."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """A transaction's condition on a deleted or expired key holds until the key is written again."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.redis_cluster import RedisCluster, race

@@ -1,7 +1,5 @@
 """A DEL of several keys, some of which are always writable, counts each value once, and is not seen in part."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base import limits

@@ -1,7 +1,5 @@
 """An export of a `conflicts=none` bucket has every transaction whole or not at all."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import partial

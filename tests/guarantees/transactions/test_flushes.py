@@ -1,7 +1,5 @@
 """A command that empties `conflicts=none` buckets keeps or deletes each transaction as a whole."""
 
-from __future__ import annotations
-
 import pytest
 from hiredis import ReplyError
 

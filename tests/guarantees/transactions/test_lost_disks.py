@@ -1,7 +1,5 @@
 """Nodes that lose their disks together refuse the keys that may hold half a transaction, until an operator decides."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from itertools import count

@@ -1,7 +1,5 @@
 """Removing lost members never leaves half a transaction, unless the operator accepts that."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A move between two keys is atomic, or is refused and changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.redis_cluster import RedisCluster

@@ -1,7 +1,5 @@
 """In an always-writable bucket, a MULTI or a script on one key is atomic, and means the same as its commands alone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """With `as_redis`, the commands of a connection take effect once, in the order sent, even if the leader fails."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

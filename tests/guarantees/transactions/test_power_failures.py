@@ -1,7 +1,5 @@
 """A transaction stays whole when nodes lose power, also with `durability=os`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A write with a context replaces only what its writer has seen, and records stay small."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Contexts and hints from before a change of `conflicts` remove nothing that their writers have not seen."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`COPY` without `REPLACE`, and an edit in the dashboard, replace no write that they have not seen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import product

@@ -1,7 +1,5 @@
 """No command hides or destroys a sibling that its client has not seen, and neither does a change of `conflicts`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from itertools import product

@@ -1,7 +1,5 @@
 """A command that stores its result in one of its sources keeps the writes that race with it."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """A value that a client reads and puts back keeps its TTL and its type, and replaces nothing that it has not seen."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands on the bits of strings."""
 
-from __future__ import annotations
-
 from tests.oracle.words import one_of
 
 WORDS = {

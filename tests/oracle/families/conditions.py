@@ -3,8 +3,6 @@
 GT and LT compare with times that do not depend on when the command arrives.
 """
 
-from __future__ import annotations
-
 COMMANDS = ""
 CONDITIONAL = """
 SET key value NX

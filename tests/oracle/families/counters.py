@@ -1,7 +1,5 @@
 """Counters: strings that are incremented."""
 
-from __future__ import annotations
-
 from tests.oracle.words import one_of
 
 WORDS = {"nonsense": one_of("", "x", " 1", "1_0", "nan", "inf")}

@@ -1,7 +1,5 @@
 """Geospatial indexes. They use separate keys, because the scores of other sorted sets are not valid positions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.oracle.comparisons import in_any_order, same_count_and_types

@@ -1,7 +1,5 @@
 """Hashes."""
 
-from __future__ import annotations
-
 from tests.oracle.comparisons import (
     elementwise,
     in_any_order,

@@ -1,7 +1,5 @@
 """HyperLogLogs. They use separate keys, because in Redis they are strings, which GET shows and SET replaces."""
 
-from __future__ import annotations
-
 from tests.oracle.words import one_of
 
 WORDS = {

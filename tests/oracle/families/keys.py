@@ -1,7 +1,5 @@
 """Keys of any type, and their TTLs."""
 
-from __future__ import annotations
-
 from tests.oracle.comparisons import in_any_order, same_scan_result, same_type, similar_ttl, similar_ttl_ms
 from tests.oracle.words import one_of
 

@@ -1,7 +1,5 @@
 """Lists, which only `conflicts=none` buckets have."""
 
-from __future__ import annotations
-
 from tests.oracle.words import one_of
 
 COMMANDS = ""

@@ -1,7 +1,5 @@
 """Sets. SPOP pops all members, because its choice is otherwise random."""
 
-from __future__ import annotations
-
 from tests.oracle.comparisons import in_any_order, same_count_and_types, same_scan_result
 from tests.oracle.words import one_of
 

@@ -4,8 +4,6 @@ The scores are chosen so that their sums are exact, and Redis 7.0 formats them a
 because Quorate stores it as 0.
 """
 
-from __future__ import annotations
-
 from tests.oracle.comparisons import same_count_and_types, same_scan_result
 from tests.oracle.words import one_of
 

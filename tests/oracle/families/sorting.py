@@ -1,7 +1,5 @@
 """SORT and LCS."""
 
-from __future__ import annotations
-
 from tests.oracle.words import one_of
 
 WORDS = {

@@ -1,8 +1,6 @@
 """Streams, which only `conflicts=none` buckets have. Entry ids are explicit, because generated ids would differ between
 the servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.oracle.comparisons import is_equal_reply

@@ -1,7 +1,5 @@
 """Commands on whole strings, and on ranges within them."""
 
-from __future__ import annotations
-
 COMMANDS = """
 GET key
 GET key

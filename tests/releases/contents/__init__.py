@@ -1,7 +1,5 @@
 """A sample of everything that a release can store, and the check that it is all still there."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

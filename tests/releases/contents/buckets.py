@@ -1,7 +1,5 @@
 """Buckets that were loaded, deleted, converted or indexed, and transactions across buckets."""
 
-from __future__ import annotations
-
 import json
 
 from quorate.base.feature_level import LEVEL_0_17

@@ -1,7 +1,5 @@
 """Collections that are stored in pages, and the trees and logs beside those."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

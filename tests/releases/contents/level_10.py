@@ -1,8 +1,6 @@
 """The data formats that feature level 10 added: pinned buckets, TTLs of fields, inserted list elements and long
 members."""
 
-from __future__ import annotations
-
 from tests.releases.application import DAY_S
 from tests.releases.contents.subject import StoredFeature
 

@@ -1,7 +1,5 @@
 """The data formats that feature level 12 added: a bucket's `grace` and limit."""
 
-from __future__ import annotations
-
 from tests.releases.contents.subject import StoredFeature
 
 PROPERTIES = {"grace": 7_200, "max_size": 1 << 30, "when_full": "evict"}

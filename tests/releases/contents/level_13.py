@@ -1,7 +1,5 @@
 """The data formats that feature level 13 added: three bucket properties, and the keys that a deletion keeps."""
 
-from __future__ import annotations
-
 from tests.releases.contents.subject import StoredFeature
 from tests.releases.installed import CURRENT
 

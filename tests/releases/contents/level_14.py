@@ -1,8 +1,6 @@
 """The data formats that feature level 14 added: `echo_aws`, the setting of `auto-replace`, the sizes and losses of kept
 keys, messages in a group's log, and encrypted backups."""
 
-from __future__ import annotations
-
 from tests.releases.contents.subject import StoredFeature
 from tests.releases.installed import CURRENT
 

@@ -1,7 +1,5 @@
 """The data formats that feature level 15 added: the setting of a history, and its archived segments."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -1,8 +1,6 @@
 """The data formats that feature level 16 added: shared times, edited strings, the terms of arrays, and the completion
 records of HTTP requests."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from contextlib import closing

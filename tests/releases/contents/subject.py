@@ -1,7 +1,5 @@
 """The base class of the features whose sample data `Contents` stores and checks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.releases.deployment import Deployment

@@ -1,7 +1,5 @@
 """DynamoDB's tables, and the completion records of their updates."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import boto3

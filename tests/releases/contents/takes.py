@@ -1,7 +1,5 @@
 """The state that read-modify-write commands leave behind: edits of strings, pops and GETDEL."""
 
-from __future__ import annotations
-
 from tests.releases.application import DAY_S
 from tests.releases.contents.subject import StoredFeature
 

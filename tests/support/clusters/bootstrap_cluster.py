@@ -1,7 +1,5 @@
 """Small clusters in which a node comes back with an empty disk."""
 
-from __future__ import annotations
-
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.store.bootstrap import BOOTSTRAP_KEY

@@ -1,7 +1,5 @@
 """Functions that change the `conflicts` property of a bucket in a small cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.dynamo.requests import GetResult, PutResult

@@ -1,7 +1,5 @@
 """Small clusters whose replicas have diverged, and helpers that run exchanges between them."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

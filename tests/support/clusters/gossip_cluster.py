@@ -5,8 +5,6 @@ its messages take milliseconds, a round takes a second. Messages pass through th
 newer ring fetches it immediately from the sender, unless the request or the reply is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """A small cluster whose members change, with joining nodes, operator commands and consistency checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """A small cluster whose two sides share a link of limited bandwidth."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """A small cluster in which chosen messages get lost, to compare replies with what was stored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.base.failure import Failure

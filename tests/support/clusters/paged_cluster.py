@@ -1,7 +1,5 @@
 """Small clusters with tiny pages, so that a few members make a tree."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Small clusters that take lines of Redis commands, and ways to race and disturb those commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

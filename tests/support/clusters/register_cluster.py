@@ -1,7 +1,5 @@
 """Reads, writes and faults for small clusters with `conflicts=none` buckets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

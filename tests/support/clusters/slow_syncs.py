@@ -1,7 +1,5 @@
 """A cluster whose syncs are slow and whose network is fast, so that a task's duration counts its syncs in series."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

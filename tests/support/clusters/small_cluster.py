@@ -1,7 +1,5 @@
 """A few nodes in one thread, whose scheduler and network the test drives step by step."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Container, Mapping, Sequence
 from itertools import combinations

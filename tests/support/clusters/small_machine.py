@@ -3,8 +3,6 @@
 Nothing here is random and no delay varies, so a test can name the millisecond in which something happens.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from math import ceil

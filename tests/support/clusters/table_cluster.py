@@ -1,7 +1,5 @@
 """A small cluster whose nodes answer requests of DynamoDB's API, without sockets."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A small cluster of `conflicts=none` buckets, with Redis clients and a way to stop a transaction at any step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any

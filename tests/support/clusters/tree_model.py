@@ -1,7 +1,5 @@
 """A brute-force model of a node's hash trees, computed from the records that its engine holds."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from quorate.base.errors import DamagedRecord

@@ -1,7 +1,5 @@
 """A small cluster in two regions that are 80 ms apart. `eu` decides."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.clusters.bootstrap_cluster import set_bucket

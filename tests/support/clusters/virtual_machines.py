@@ -4,8 +4,6 @@ A snapshot is the machine itself, frozen: its process with all that it has in me
 as another process, on a copy of the disk.
 """
 
-from __future__ import annotations
-
 from quorate.node.node import Node
 from tests.support.clusters.small_cluster import SmallCluster, Wire
 from tests.support.clusters.small_machine import DictEngine, Ports

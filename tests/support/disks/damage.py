@@ -5,8 +5,6 @@ python -m pytest -s --timeout 1800 tests/guarantees/bad_disks/test_damaged_files
 cases and their outcomes.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

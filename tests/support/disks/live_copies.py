@@ -1,7 +1,5 @@
 """Copies the files of a store while it is open."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A real file system whose power a test can cut. It needs root."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

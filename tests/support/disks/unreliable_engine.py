@@ -16,8 +16,6 @@ Invariants:
 Rejected: two copies of the data, synced and current, which would double the cost of every write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, Literal
 

@@ -4,8 +4,6 @@ Each job has a unique name. On each node, one client pushes jobs, one pops them,
 own. Each cycles through lone commands, pipelines, `MULTI`s and scripts, and the last two also block. No client retries.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

@@ -4,8 +4,6 @@ They run in a thread with their own event loop, so a test's body only has to inj
 recorded, and the test checks them at the end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Connects boto3 to the nodes of a cluster under test."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import boto3

@@ -4,8 +4,6 @@ Each node is started as `quorate up` would start it. Tests wait for its events, 
 nodes' logs are shown.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Helpers to open more connections than a node has file descriptors."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import socket

@@ -4,8 +4,6 @@ Connecting is not delayed, because the kernel accepts the connection. So a clien
 replies, as it would behind any proxy. `quorate_testing.trials.switch` delays every packet, and needs root.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

@@ -4,8 +4,6 @@ It wraps any transport, so the hot path needs no hook for faults. The connection
 failures: no peer is disconnected, but messages are lost or late. For a clean cut, cut the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

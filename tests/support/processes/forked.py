@@ -5,8 +5,6 @@ The tests start thousands of nodes and commands, and importing the same modules 
 `subprocess`, for example in `tests/smoke/test_up.py`.
 """
 
-from __future__ import annotations
-
 import io
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Preloads the modules that nodes and commands use, in the process from which `forked.py` forks them."""
 
-from __future__ import annotations
-
 import encodings.idna  # noqa: F401 - sockets import it on demand
 import gc
 import importlib

@@ -6,8 +6,6 @@ blocks of `PORTS_PER_BLOCK`, and hold a lock on each block for as long as they u
 process may use `held_port` instead.
 """
 
-from __future__ import annotations
-
 import fcntl
 import random
 import socket

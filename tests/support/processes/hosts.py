@@ -1,7 +1,5 @@
 """Hosts with workers on loopback, each run from a configuration file as a service would be."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Sends one HTTP request to a node of a cluster under test."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from typing import Any, NamedTuple

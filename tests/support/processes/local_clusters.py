@@ -1,8 +1,6 @@
 """Starts `quorate.local()` clusters, for tests that need only what an application's tests can use: addresses, kills and
 partitions."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A node waits one second for the others, and any process may stall for longer. Us
 to repeat.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ Settling has no event that a client could wait for, so these functions poll. The
 fails.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any

@@ -6,8 +6,6 @@ Timeouts expire as usual, so a test can use the default ones. But a stall of the
 Rejected: replacing `time.monotonic`. A module that is imported during the test would keep the replacement.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import os

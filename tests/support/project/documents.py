@@ -1,7 +1,5 @@
 """Reads the programs and commands that the manual shows."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import textwrap

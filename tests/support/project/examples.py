@@ -4,8 +4,6 @@ A `console` block is a transcript. A `python` block is a program if a block with
 succeed, and a `shell` block is not run. Contexts, ids and times differ from run to run and are masked.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -5,8 +5,6 @@ program: a run that silently leaves out the dashboard or the comparison with Red
 `make release-check`, any missing program fails its test.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from typing import Final, NoReturn

@@ -1,7 +1,5 @@
 """Chooses which of a test's cases and examples run with the test's own tier, and which only in a later one."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A tiny package with one compilable module, which loads its compiled build or its sources as `quorate` does."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Reads the project's source for the tests that enforce its rules."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

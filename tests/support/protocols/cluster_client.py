@@ -1,7 +1,5 @@
 """A Redis client of a node in a `SmallCluster`. Each call advances virtual time until its reply arrives."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An `HttpServer` over a `FakeStore`, on a loopback socket, with a clock that the test advances."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Compares JSON with the type of an operator's reply, and lets a test write only the fields that matter to it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Helpers for tests of the peer protocol: a manual clock and scheduler, a recording handler, and sample members."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

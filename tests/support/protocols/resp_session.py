@@ -1,7 +1,5 @@
 """One client's session with a `RespServer` over a `FakeStore`, without sockets and with a manual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """A TLS client that can close one direction, which Python's sockets cannot."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Tests wait for a handler's events or for log lines, never for time to pass.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Example users for tests. Their password hashes are made cheap to compute."""
 
-from __future__ import annotations
-
 import base64
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Commands on whole buckets of a small cluster: delete, load, count and restore."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers that delete keys in small clusters, and run tombstone sweeps on demand."""
 
-from __future__ import annotations
-
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.waits import run

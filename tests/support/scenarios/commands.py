@@ -3,8 +3,6 @@
 Commands are separated by "; ", `wait N` lets N milliseconds pass, and `@` stands for the key.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A sorted set whose members several coordinators increment, on both sides of a partition."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Changes of counters, hashes and sets, sent to a chosen coordinator of a small cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """Puts extreme numbers into requests, and stops a request that then runs for long."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterator, Sequence

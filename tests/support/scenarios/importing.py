@@ -1,7 +1,5 @@
 """The importer and the exporter, connected with a cluster in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

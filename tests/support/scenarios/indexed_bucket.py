@@ -1,7 +1,5 @@
 """A bucket with a numeric index, and writes that change its entries."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

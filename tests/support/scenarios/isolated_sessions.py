@@ -1,7 +1,5 @@
 """Redis clients of a small cluster whose buckets have `conflicts=none`, except for `plain`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hiredis

@@ -1,7 +1,5 @@
 """Clusters in which a test delays messages, or holds them back."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Measures how much work a long command does in one turn of the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any

@@ -1,7 +1,5 @@
 """Builds the status documents that nodes would send under a fault of the network."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

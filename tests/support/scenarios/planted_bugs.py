@@ -1,7 +1,5 @@
 """Shows that a scenario notices a planted bug that the simulator's seeds do not reach."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Commands that remove and return a value (pops and `GETDEL`), and faults that leave their outcome unknown."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Races of a put with writes of elements on links with random delays, and the serial orders that could explain them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial

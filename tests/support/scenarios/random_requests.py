@@ -1,7 +1,5 @@
 """Random expressions and requests of DynamoDB's API, valid or not."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

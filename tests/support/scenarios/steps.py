@@ -1,7 +1,5 @@
 """Common steps of scenarios on a cluster in virtual time."""
 
-from __future__ import annotations
-
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record
 from quorate.interface.membership import Join

@@ -5,8 +5,6 @@ runs. Every value is written once, so what a write has replaced is known without
 its reader saw, and whatever those have replaced. W + R > N: a read must find what was acknowledged before it began.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster with transfers between accounts, of which a test can lose one half."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Helpers that damage the files of a store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

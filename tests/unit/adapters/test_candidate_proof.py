@@ -1,7 +1,5 @@
 """A joining node proves that it holds its private key. The proof is valid only on the connection it was made for."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.adapters.transport.candidate_proof import proof_of, proven_key, public_key

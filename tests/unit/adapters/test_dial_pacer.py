@@ -1,7 +1,5 @@
 """A node's connection attempts do not compete with each other, and silent peers do not block them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from quorate.adapters.transport.dialer import DialPacer

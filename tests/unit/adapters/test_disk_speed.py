@@ -1,7 +1,5 @@
 """Cold rows are read on the event loop unless threads are cheaper. Waits for a core do not count as the disk's."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import cycle
 

@@ -1,7 +1,5 @@
 """A store that lacks writes in the middle of its history is never opened as intact, and an intact store always is."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

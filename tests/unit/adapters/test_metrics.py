@@ -1,7 +1,5 @@
 """The series that a node exports can be parsed, and the docs and dashboards name only series that exist."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

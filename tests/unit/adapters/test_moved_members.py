@@ -1,7 +1,5 @@
 """Where a node looks for members that are not at their address in the ring."""
 
-from __future__ import annotations
-
 from quorate.adapters.transport.roster import SeedAddresses
 
 SEED_ADDRESSES = ["a:1", "b:1", "c:1"]

@@ -1,7 +1,5 @@
 """Which nodes may connect: members, guests from newer rings, and departing members that still hand over data."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

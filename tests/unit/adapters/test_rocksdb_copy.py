@@ -1,7 +1,5 @@
 """A copy of a database under load has everything that was written before the copy was requested."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """What the RocksDB adapter recovers and reports after its process or its machine has crashed."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,8 +1,6 @@
 """On failing or damaged disks, and in a directory in use, the adapter names the cause and never acknowledges
 falsely."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

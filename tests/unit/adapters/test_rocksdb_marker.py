@@ -1,7 +1,5 @@
 """The marker of unclean stops is either complete or ignored, whatever happens to its file."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

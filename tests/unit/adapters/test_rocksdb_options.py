@@ -1,7 +1,5 @@
 """A read costs about one block, however many keys the store holds and however small its cache is."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The memory that pinned snapshots hold is bounded."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

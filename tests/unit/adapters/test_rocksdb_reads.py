@@ -1,7 +1,5 @@
 """Rows that are not in RocksDB's cache are read in threads, but only while the disk is slow."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from queue import SimpleQueue
 

@@ -1,7 +1,5 @@
 """The size that a RocksDB store reports."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine

@@ -1,7 +1,5 @@
 """RocksDB's flush and compaction threads have a lower priority than the event loop."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A damaged store is rebuilt from all that is readable in it. Nothing outdated returns, and the loss is reported."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 """A power cut may lose any part of the log's unsynced end. The store then opens unaided, with a prefix of its writes
 that has all synced ones. Damage to a synced write is still reported."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The unreliable engine, a test double, loses, keeps and reports exactly what it should after a crash."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Logins: which clients are admitted, how guessing is slowed down, and what the audit log records."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The command, the route and the client of an operator's call all follow its declaration."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An old password is dropped only if no client on any node may still use it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Budgets and background admission keep their bounds, and recover after overload."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.admission.background import (

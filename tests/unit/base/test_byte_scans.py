@@ -1,7 +1,5 @@
 """The loops that replace methods of `bytes` give the same results as those methods."""
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 

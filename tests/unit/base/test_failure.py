@@ -1,7 +1,5 @@
 """A failure's code, and not its wording or its pause, decides what a caller does."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Code, Failure

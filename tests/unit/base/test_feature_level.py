@@ -1,7 +1,5 @@
 """The feature level rises only when every member supports it, and keeps older programs away from then on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

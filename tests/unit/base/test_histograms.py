@@ -1,7 +1,5 @@
 """Latency histograms agree with a sorted list, and recent statistics drop old samples."""
 
-from __future__ import annotations
-
 from math import ceil
 
 import pytest

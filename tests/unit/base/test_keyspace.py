@@ -1,7 +1,5 @@
 """Key names and slots agree with Redis Cluster, and storage keys never collide."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Sampling of requests: hot keys are found, and the cost is bounded."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.traffic import GROWN_KEYS_MAX, LARGE_PUT_BYTES, PERIODS_KEPT, SAMPLES_WANTED, TrafficSampler

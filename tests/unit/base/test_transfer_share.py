@@ -1,7 +1,5 @@
 """Transfers get their share of a node's time, and all of it when nothing competes."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.admission.transfers import DISK_REST_MS, STEP_COUNTED_MAX_MS, TransferShare

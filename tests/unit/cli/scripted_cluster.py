@@ -1,7 +1,5 @@
 """Scripted nodes that report the progress of a change of members."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

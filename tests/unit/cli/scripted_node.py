@@ -1,7 +1,5 @@
 """A server on loopback that answers the command line from a script."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Builds KV.STATUS documents from the few fields that a test cares about."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A link turns to a node's admin port when the main port is full or silent, and trusts only that node's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

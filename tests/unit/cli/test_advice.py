@@ -1,7 +1,5 @@
 """The commands that messages about lost nodes suggest must work, so these tests run them."""
 
-from __future__ import annotations
-
 import re
 from types import SimpleNamespace
 from typing import Any

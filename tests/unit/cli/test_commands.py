@@ -1,7 +1,5 @@
 """Exit codes, error messages and outputs of commands, against a node that answers from a script."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

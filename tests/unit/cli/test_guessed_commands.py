@@ -1,7 +1,5 @@
 """A command that a new user is likely to guess either works, or gives an error that names the right one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """A command with a time limit retries what a node has refused, unless the refusal may last for hours."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A password that was typed in the wrong place appears in no error and no log."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

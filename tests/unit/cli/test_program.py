@@ -1,7 +1,5 @@
 """Messages refer to the program by a name that the user's shell can find."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

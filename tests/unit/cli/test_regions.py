@@ -1,7 +1,5 @@
 """What the command line says about regions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

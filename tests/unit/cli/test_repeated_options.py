@@ -1,7 +1,5 @@
 """No command drops a repeated option silently."""
 
-from __future__ import annotations
-
 import click
 import pytest
 

@@ -1,7 +1,5 @@
 """A user without admin rights gets one error, which names the CLI command instead of its internal request."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`bucket set` refuses limits that are probably not what the operator meant."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.byte_sizes import parse_size

@@ -1,7 +1,5 @@
 """Passing a URL instead of a path, or an argument of the wrong kind, does no damage."""
 
-from __future__ import annotations
-
 import os
 import socket
 

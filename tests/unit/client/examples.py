@@ -1,7 +1,5 @@
 """Rings, routers and connections for the tests of the Python clients."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

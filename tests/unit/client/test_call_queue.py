@@ -1,7 +1,5 @@
 """The queue of an asynchronous client's calls: their order, and when they time out."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

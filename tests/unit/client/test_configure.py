@@ -1,7 +1,5 @@
 """`configure` returns only when its change is in force."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from types import SimpleNamespace

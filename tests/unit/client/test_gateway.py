@@ -1,8 +1,6 @@
 """Clients that reach a seed and no advertised address (`docker -p`, `kubectl port-forward`, `ssh -L`) use the cluster
 through that seed, and use the members directly as soon as they can be reached."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

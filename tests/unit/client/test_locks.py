@@ -1,7 +1,5 @@
 """The client's locks, against a fake bucket that loses replies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

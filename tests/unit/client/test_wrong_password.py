@@ -1,7 +1,5 @@
 """Refused credentials are reported immediately and not resent. The client continues while another node accepts them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Builds records, rings and data directories as the first release wrote them (data format 1), from plain values."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

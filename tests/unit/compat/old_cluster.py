@@ -1,7 +1,5 @@
 """Rewrites a test cluster's stores to a feature level below 10, where each key had its own Paxos, and migrates them."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import msgspec

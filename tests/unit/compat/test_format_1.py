@@ -1,7 +1,5 @@
 """Records, contexts, rings and exports of data format 1 mean the same after their conversion."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 from functools import reduce

@@ -1,7 +1,5 @@
 """Members with an unsupported old feature level each migrate their own ring, and then continue as one cluster."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from msgspec.structs import replace

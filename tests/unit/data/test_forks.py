@@ -1,7 +1,5 @@
 """A fork of a session copies its state by name, so this test checks that no new attribute is left out."""
 
-from __future__ import annotations
-
 from unittest.mock import MagicMock
 
 import pytest

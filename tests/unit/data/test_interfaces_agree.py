@@ -4,8 +4,6 @@ Each interface has its own keys on one node. After every round of commands, all 
 commands that ran alone. Rounds are far apart, so a lifetime that restarts by mistake, or fails to, is seen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

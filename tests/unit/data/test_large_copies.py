@@ -1,7 +1,5 @@
 """A large collection is copied page by page, while its writers go on."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.data.built_trees import CollectionCopy

@@ -1,7 +1,5 @@
 """A command that fails reports "not done" only if it has changed nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any

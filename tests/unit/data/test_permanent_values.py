@@ -1,7 +1,5 @@
 """A value that a user has made permanent never starts to expire. All others follow their bucket's `ttl`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.small_cluster import SmallCluster

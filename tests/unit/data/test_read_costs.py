@@ -3,8 +3,6 @@
 The cost is the number of function calls, and of bytes read from storage with empty caches. Neither depends on time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """No increment is lost to rounding in a counter's partial sums."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.redis_cluster import RedisCluster

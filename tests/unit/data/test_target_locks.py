@@ -1,7 +1,5 @@
 """A …STORE command into one of its sources locks that always-writable key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A write that leaves the value unchanged restarts the bucket's `ttl`. Without a `ttl`, it does not fail a WATCH."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.redis_cluster import RedisCluster

@@ -1,7 +1,5 @@
 """Hinted handoff on whole nodes: when hints are delivered, in which order, how fast, and what counts as delivered."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The inputs from which an access key is derived."""
 
-from __future__ import annotations
-
 from quorate.metadata.access_keys import access_key
 from quorate.metadata.secrets import ClusterSecret
 from tests.support.protocols.user_examples import make_password_hash

@@ -1,7 +1,5 @@
 """New clusters have the safe defaults, and old ones get them when they migrate."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

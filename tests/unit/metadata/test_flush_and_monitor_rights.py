@@ -1,7 +1,5 @@
 """Who may flush, and who sees other teams' names in the metrics."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import CallerError

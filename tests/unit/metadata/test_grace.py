@@ -1,7 +1,5 @@
 """`grace` is a bucket property that changes online, and no check trusts a tombstone that may be gone."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

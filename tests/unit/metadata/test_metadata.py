@@ -1,7 +1,5 @@
 """Cluster metadata survives encoding unchanged, and invalid metadata is refused with a reason."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Changes of users, and the buckets that a right covers."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import CallerError

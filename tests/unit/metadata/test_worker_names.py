@@ -1,7 +1,5 @@
 """The names of a host's workers, and the placement of replicas among them."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

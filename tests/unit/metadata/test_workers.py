@@ -1,7 +1,5 @@
 """A host with several workers joins, leaves and is replaced as a unit. These tests run full nodes with data."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """Both sides of a handshake between nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """The compression of frames between regions."""
 
-from __future__ import annotations
-
 import random
 import zlib
 

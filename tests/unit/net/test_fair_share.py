@@ -1,7 +1,5 @@
 """Background requests share the event loop with other work."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Frames, their age, and the messages inside them, without sockets."""
 
-from __future__ import annotations
-
 import math
 import struct
 import tracemalloc

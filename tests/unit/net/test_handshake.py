@@ -1,7 +1,5 @@
 """The handshake admits members, refuses other peers with a reason, and gives a man in the middle nothing."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

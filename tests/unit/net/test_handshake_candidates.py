@@ -1,7 +1,5 @@
 """The handshake of candidates, with members and with each other."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

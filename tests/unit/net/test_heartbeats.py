@@ -1,7 +1,5 @@
 """Heartbeats between nodes in virtual time: idle connections are quiet, and dead ones are still found quickly."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

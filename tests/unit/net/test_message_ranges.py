@@ -1,7 +1,5 @@
 """Every field that a peer can send has a range (`base.ranges`), so that the decoder rejects absurd values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node with a full disk refuses writes, but still hands over data and deletes what other nodes now store."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.bootstrap_cluster import fill_disks

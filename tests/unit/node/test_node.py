@@ -1,7 +1,5 @@
 """Gets and puts on a small cluster, and their outcomes: done, not done or unknown (SOSP 2007, §4.5)."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

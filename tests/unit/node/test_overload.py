@@ -1,7 +1,5 @@
 """Overload on whole nodes: which requests are shed, their replies, and what must not be mistaken for overload."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

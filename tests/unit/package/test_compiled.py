@@ -1,7 +1,5 @@
 """Which modules are compiled, and when the sources run instead."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from functools import cache

@@ -1,7 +1,5 @@
 """The fallbacks in `quorate._platform` that tests of a running node do not exercise."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The settings that a node applies to its own process, and how it starts children."""
 
-from __future__ import annotations
-
 import multiprocessing
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The stored form of completion records."""
 
-from __future__ import annotations
-
 from quorate.base.ports import Space
 from quorate.storage.documents import strip_checksum
 from quorate.values.crdt.takes import CompletionRecord

@@ -1,7 +1,5 @@
 """When a disk fills up, RocksDB keeps its reserved space, and clients can still delete."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.limits import MIB

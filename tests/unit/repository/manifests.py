@@ -1,7 +1,5 @@
 """Works out the command and environment that Kubernetes would give a container of the Helm chart."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The dashboard's files are complete, load nothing external, and are served with a strict security policy."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from importlib.resources import files

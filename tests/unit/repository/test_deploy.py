@@ -1,7 +1,5 @@
 """Nodes accept the start commands in deploy/, and the tools that read those files accept them."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

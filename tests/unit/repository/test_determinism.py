@@ -5,8 +5,6 @@ The layers of a node have a list of what they *may* import, so an unforeseen clo
 too. Extend it only by modules without time, randomness, IO and threads.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The commands and files that the documents name exist. `make site` checks their links."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from functools import cache

@@ -1,7 +1,5 @@
 """What docs/start/guarantees.md says about each side of a network partition holds on a cluster of five nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.resp.server import RespServer

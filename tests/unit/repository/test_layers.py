@@ -1,7 +1,5 @@
 """The layers of ARCHITECTURE.md hold. `.importlinter` lists them."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The lock files in `requirements/`: they fit to pyproject.toml, they are complete, and each package has its hashes."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from importlib import metadata

@@ -1,7 +1,5 @@
 """The operator's pages and the alert rules: generated files are current, and the metrics that they name exist."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

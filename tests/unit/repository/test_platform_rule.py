@@ -1,7 +1,5 @@
 """Calls and files that differ between operating systems are used only in `quorate._platform`."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,7 +1,5 @@
 """A missing program skips a test on a developer's machine, and fails it in CI."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The pages on Redis show the options and the libraries that Quorate really supports."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -4,8 +4,6 @@ A reference is a path or a name in backticks. A name exists if some code uses it
 one of our folders, modules or classes, `b` must be in it.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from itertools import pairwise

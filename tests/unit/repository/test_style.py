@@ -3,8 +3,6 @@
 The lists of exceptions should only shrink: an unused entry must be removed, and a new one needs a reason beside it.
 """
 
-from __future__ import annotations
-
 import ast
 
 import pytest

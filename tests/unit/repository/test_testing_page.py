@@ -1,7 +1,5 @@
 """The pages on the simulator explain each check by the name that a failing simulation prints."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The transcripts in the design notes show what the nodes do, and the tests that packages name exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Every row of the table of types in docs/build/types.md is run on the two sides of a partition."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

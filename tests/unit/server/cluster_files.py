@@ -1,7 +1,5 @@
 """Example cluster files."""
 
-from __future__ import annotations
-
 from quorate.base.members import Member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster
 from quorate.server.configuration import NodeConfiguration

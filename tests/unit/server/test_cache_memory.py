@@ -1,7 +1,5 @@
 """Caches take a share of the available memory, and no more than the control group allows."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The settings that an operator may give, and the errors for mistakes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

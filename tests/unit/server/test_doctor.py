@@ -1,7 +1,5 @@
 """How `quorate doctor` judges its findings. tests/integration/test_doctor.py runs it on real nodes."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from pathlib import Path

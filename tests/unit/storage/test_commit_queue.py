@@ -1,7 +1,5 @@
 """Group commit: one batch per loop turn, one fsync for all waiting writes, and no acknowledgement after a failure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

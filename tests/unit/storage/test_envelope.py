@@ -1,7 +1,5 @@
 """The envelope's checksum detects any change of a stored record."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

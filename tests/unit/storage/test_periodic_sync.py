@@ -1,7 +1,5 @@
 """The sync of each second: every write reaches the disk, although nothing waits for it. An idle node syncs nothing."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """The record cache never returns a wrong value, stays within its limit, and keeps recently used entries."""
 
-from __future__ import annotations
-
 import gc
 
 from hypothesis import given

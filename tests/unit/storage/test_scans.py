@@ -1,7 +1,5 @@
 """A cursor returns each row once, in slices that wait for the disk only briefly."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.limits import COLD_REQUESTS_MAX, SCAN_WAIT_MS_MAX

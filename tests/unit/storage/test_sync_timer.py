@@ -1,7 +1,5 @@
 """The time of syncs is measured without the delays of the event loop."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.storage.sync_timer import SLOW_SYNC_MS, TICK_MS

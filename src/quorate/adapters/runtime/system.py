@@ -12,8 +12,6 @@ Invariants:
 - No callback runs after `close`, so a stopped node's timers never reach its closed store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

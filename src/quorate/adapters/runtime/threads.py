@@ -1,7 +1,5 @@
 """Lets a background task (`base.tasks`) wait for a blocking call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Replaces small files atomically: after a crash, a reader finds either the whole old file or the whole new one."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

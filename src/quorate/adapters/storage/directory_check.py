@@ -5,8 +5,6 @@ start can find. So the check compares the directory's device and inode with thos
 use inotify, which would miss a lazy unmount.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping

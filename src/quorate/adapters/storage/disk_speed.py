@@ -8,8 +8,6 @@ A read's wait leaves out its processor time, which a thread would need too. It a
 loop had no core. Otherwise busy cores would look like a slow disk, and threads would make them even busier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

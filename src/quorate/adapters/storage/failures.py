@@ -4,8 +4,6 @@
 passes through unchanged.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

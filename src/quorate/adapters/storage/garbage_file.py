@@ -5,8 +5,6 @@ numbers are only a hint, so the file is not synced, and errors are ignored. It i
 full disk too.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ Before a sampled write, the sampler reads the row that it replaces. One write in
 100,000 writes cost about 200 reads. Records, pages, index rows and hints all pass through here.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Sequence

@@ -17,8 +17,6 @@ The file is not kept beside the store, because a disk snapshot would roll back b
 write to the map would kill the process if the file system is full.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

@@ -10,8 +10,6 @@ The oldest log has no predecessor. It must be the one that the manifest names, o
 RocksDB's own check (`track_and_verify_wals_in_manifest`) covers only synced logs, and the binding does not offer it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ It passes the same conformance tests as RocksDB: batches are atomic, `sync` answ
 closed engine refuses everything. A scan copies its range when it begins, so it does not see later writes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

@@ -8,8 +8,6 @@ is then read with a get, which fails if it reaches the damage. So an old value n
 or delete, as it would after RocksDB's own repair.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple

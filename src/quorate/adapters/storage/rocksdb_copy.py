@@ -9,8 +9,6 @@ needs, and the copy is repeated if one is missing. The child also removes the no
 RocksDB's checkpoints are not used, because the binding holds the GIL while it makes one.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -8,8 +8,6 @@ before it looks at the checksum.
 record is intact. Quorate never recycles log files, so an intact log is never changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

@@ -7,8 +7,6 @@ A database with column families from a newer version is refused before RocksDB o
 would change the files before it refused them. Opened for reading, it would silently leave those families out.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from pathlib import Path

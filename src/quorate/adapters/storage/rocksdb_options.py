@@ -20,8 +20,6 @@ Reasons for the settings:
 - Direct IO is off, because the page cache is the only cache that shrinks under memory pressure.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from rocksdict import (

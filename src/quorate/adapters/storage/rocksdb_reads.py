@@ -8,8 +8,6 @@ an occasional cold read itself, as a sample.
 Scans are not moved to threads, because `rocksdict` releases the GIL only in a `get` with a list of keys.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

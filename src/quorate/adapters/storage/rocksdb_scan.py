@@ -4,8 +4,6 @@ A scan holds memory and files, and keeps the database open. It releases them whe
 or when its engine closes. `rocksdict`'s own faster iterator is not used, because it ends silently when a read fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import call

@@ -4,8 +4,6 @@ A compaction runs in slices of a few table files. So it needs little free space,
 slices, and leaves room for RocksDB's own compactions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import shutil

@@ -1,7 +1,5 @@
 """Lists the table files of one column family. The binding's list mixes all families, and has no sequence numbers."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

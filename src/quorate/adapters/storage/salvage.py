@@ -14,8 +14,6 @@ It stays until other replicas have repaired the loss, or an operator accepts the
 of a log does not count as damaged after a power cut (`torn_end`).
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

@@ -13,8 +13,6 @@ The file is replaced atomically, and has a checksum. A suspected loss or rollbac
 the node has handled it, so another crash cannot hide it.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final, Literal
 

@@ -4,8 +4,6 @@ RocksDB and its binding write into every directory that they open. So they get a
 files, and the copy can be read-only or read by several processes.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import tempfile

@@ -8,8 +8,6 @@ never ahead of the log, and after a power cut it may lag by the kernel's delay f
 because all damage to a store without a mark counts as a loss.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from contextlib import suppress

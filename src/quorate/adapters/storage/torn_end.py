@@ -5,8 +5,6 @@ lose an earlier one. No write there was acknowledged as durable. So the log is c
 looks as if the power had failed a moment earlier. Damage to a synced write is left to `salvage`.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing
 from pathlib import Path

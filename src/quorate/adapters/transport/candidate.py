@@ -5,8 +5,6 @@ connection needs to be kept alive. Candidates that are about to found a cluster 
 the same way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

@@ -8,8 +8,6 @@ address. Nothing else distinguishes it from another process that knows the clust
 is down. Anyone who can take over that address passes, so peer ports belong on a trusted network.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

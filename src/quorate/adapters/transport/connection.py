@@ -17,8 +17,6 @@ of in elapsed time. So a node that was itself stalled reads its buffers first, a
 dead peer. In a large ring, `net.heartbeats` replaces these pings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -10,8 +10,6 @@ The jitter keeps a restarted cluster's nodes from dialling in step. `DialPacer` 
 peers at the same time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ the loss on the way to a peer. A first report covers the whole life of each conn
 the reports of the last `_RECENT_MS`, or since the last report if that is older.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ The event loop's own server would accept any number of clients that connect and 
 oldest, so silent clients cannot keep a member out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

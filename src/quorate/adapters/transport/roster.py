@@ -7,8 +7,6 @@
 All other peers are refused, and former members are told that they were removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from quorate.base.limits import MEMBERS_MAX

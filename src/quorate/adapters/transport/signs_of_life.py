@@ -10,8 +10,6 @@ sign is authenticated, so signs may only prevent an action.
 Rejected: heartbeats over UDP. They would need another rule in every firewall.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping, Sequence
 

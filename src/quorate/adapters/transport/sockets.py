@@ -1,7 +1,5 @@
 """Opens the listening sockets of all ports."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from typing import Any

@@ -15,8 +15,6 @@ Invariants:
 - A refusal is logged once for each peer and reason, until that peer connects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -11,8 +11,6 @@ that authority.
 The certificate is not derived from the cluster secret, because anyone who connects could then test guesses against it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import hashlib

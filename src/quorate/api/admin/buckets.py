@@ -1,7 +1,5 @@
 """Handlers for buckets and their indexes. They hide what the user may not read, and protect DynamoDB's tables."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.api.admin.caller import Caller, serves

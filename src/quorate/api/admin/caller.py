@@ -1,7 +1,5 @@
 """The sender of an operator's call, and the table of the handlers that depend on it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Lists all operators' calls, and passes each to its handler."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """Handlers that report on the cluster and its tables."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.api.admin.caller import Caller, serves

@@ -1,7 +1,5 @@
 """Handlers that store a backup's records or a load's rows, and restore single keys (`data.types.restored_keys`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Handlers that list and change users. They ask every member which clients still use an old password."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

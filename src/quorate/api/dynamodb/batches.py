@@ -4,8 +4,6 @@ unprocessed.
 If the outcome of a write is unknown, the whole batch gets a 500 instead, so that the client sends it again as a retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple

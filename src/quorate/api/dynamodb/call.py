@@ -1,7 +1,5 @@
 """Defines `Operation`, the `Call` that each operation receives, and the shapes of common parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The capacity that DynamoDB would bill for a request. Quorate reports it, and never throttles by it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

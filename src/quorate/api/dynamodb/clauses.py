@@ -1,7 +1,5 @@
 """Reads the conditions, updates and projections of a request, given as expressions or in the legacy form."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ For a large body, the decoded size is estimated first, and charged to the client
 values is decoded part by part, and its items are checked in steps. Other requests run in between.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable

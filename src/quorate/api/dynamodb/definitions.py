@@ -1,7 +1,5 @@
 """Builds a table's description from the parameters of CreateTable, and applies the changes of UpdateTable."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence

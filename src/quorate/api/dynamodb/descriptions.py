@@ -1,7 +1,5 @@
 """Builds the `TableDescription` that operations on tables return."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from quorate.api.dynamodb.call import Call, Document

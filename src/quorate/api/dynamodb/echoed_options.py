@@ -5,8 +5,6 @@ code sets these options, and reads them back. Otherwise a reply that claims them
 bucket property `echo_aws`, and `quorate status` lists the tables. Disabling one is always allowed.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Annotated, Final
 

@@ -9,8 +9,6 @@ of host names protects against web pages (`api.http.guard`), and browsers send `
 name is checked only in requests with that header.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """GetItem, PutItem, UpdateItem and DeleteItem. Batches and transactions check their items with the same functions."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, NamedTuple
 

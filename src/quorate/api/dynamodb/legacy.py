@@ -1,8 +1,6 @@
 """Translates DynamoDB's legacy parameters, such as `Expected`, into the syntax trees that expressions are parsed
 into."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The operations Query and Scan."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

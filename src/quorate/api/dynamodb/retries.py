@@ -7,8 +7,6 @@ completion records, which all nodes see (`data.tables.completions`).
 A node also remembers the attempts that it has refused. A retry whose earlier attempts were all refused needs no record.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Mapping

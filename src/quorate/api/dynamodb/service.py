@@ -1,7 +1,5 @@
 """Runs one operation, from the bytes of its request to the status and document of its reply. It does no network IO."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from quorate.api.dynamodb import batches, items, queries, statements, streams, tables, transactions

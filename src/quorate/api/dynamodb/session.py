@@ -1,7 +1,5 @@
 """The session of a DynamoDB request. It has a module of its own because only compiled classes can extend `Session`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.api.http.connection import ServerState

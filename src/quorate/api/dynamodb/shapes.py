@@ -3,8 +3,6 @@
 As in DynamoDB, unknown members are ignored, null means absent, and one error lists all violated constraints.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 from itertools import islice

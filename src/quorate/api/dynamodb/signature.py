@@ -1,7 +1,5 @@
 """Verifies AWS Signature Version 4 in the header `Authorization`."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

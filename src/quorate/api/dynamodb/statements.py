@@ -4,8 +4,6 @@ A statement is translated into the same writes, queries and scans as the other o
 limits, rights, stream records and retries apply.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The operations of DynamoDB Streams. A shard iterator encodes the reader's position, so any node can serve it."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable

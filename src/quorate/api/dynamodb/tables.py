@@ -1,7 +1,5 @@
 """The operations on whole tables: definitions, tags, TTL, and the Describe and List calls that tools expect."""
 
-from __future__ import annotations
-
 import dataclasses
 import uuid
 from functools import partial

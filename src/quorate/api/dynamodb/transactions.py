@@ -1,7 +1,5 @@
 """The operations TransactWriteItems and TransactGetItems."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Estimates how many requests an operation counts as on a busy node, before its body is decoded."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.admission.fair_queue import weight_of

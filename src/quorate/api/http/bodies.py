@@ -7,8 +7,6 @@ stalls.
 A compressed body is refused unless the caller decompresses it, because it would be stored without its encoding.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 

@@ -4,8 +4,6 @@ The store replies through callbacks, and a handler awaits each reply with a futu
 every request, so a future adds little. A direct request needs neither (`direct_run`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVarTuple

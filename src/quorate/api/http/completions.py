@@ -11,8 +11,6 @@ Rejected: storing the id in the written key. A SET or DEL would erase it, and a 
 not settle a crash either: an increment that only the failed node holds merges later, beside its retry.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

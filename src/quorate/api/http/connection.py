@@ -15,8 +15,6 @@ response. Typical requests for keys and for DynamoDB bypass aiohttp, and are cal
 test checks that aiohttp still uses them in this way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -5,8 +5,6 @@ for one key. The first request of any other form hands its connection over to ai
 starts at the beginning of a request, and handles all unusual or malformed ones.
 """
 
-from __future__ import annotations
-
 import re
 from email.utils import formatdate
 from functools import lru_cache

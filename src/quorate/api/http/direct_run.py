@@ -5,8 +5,6 @@ coroutine starts immediately, and awaits the store as the data layer does (`base
 a busy node or a slow reader, it awaits a future as any handler does. Without a task, it cannot use `asyncio.timeout`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Coroutine
 from typing import Any, Final

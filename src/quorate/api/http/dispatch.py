@@ -4,8 +4,6 @@ Each step can refuse the request with a `Problem`, and every response has a requ
 aiohttp or `direct` has parsed the request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -4,8 +4,6 @@ Bucket names and keys are bytes. In JSON they are strings if they are valid UTF-
 usual case is easy to read, and no reader has to undo an escaping.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """Percent-decodes the parts of a URL. Every request does that, and `parameters` cannot be compiled."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import unquote_to_bytes

@@ -1,7 +1,5 @@
 """The rules of RFC 9112 for a request's head that aiohttp's parser does not enforce."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

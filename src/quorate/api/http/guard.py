@@ -13,8 +13,6 @@ password:
 Credentials come as `Authorization: Basic`, or as `Bearer` with `USER:PASSWORD` or the password of the user `default`.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import ipaddress

@@ -3,8 +3,6 @@
 OpenAPI has no type for percent-encoded bytes, so keys in paths are declared as strings and explained in words.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

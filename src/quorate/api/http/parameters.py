@@ -8,8 +8,6 @@ An unknown query parameter is refused, because a misspelled one would silently m
 ignored, because proxies add their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal

@@ -1,7 +1,5 @@
 """The header fields of conditional and partial requests (RFC 9110, §13 and §14), without IO."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC
 from email.utils import parsedate_to_datetime

@@ -6,8 +6,6 @@ id.
 `outcome` is "unknown" only with the status 504. A write is reported as "not done" only if it can never take effect.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from http import HTTPStatus

@@ -4,8 +4,6 @@ To add a route, write a handler, and add an entry to `ROUTES`. An operator's cal
 Responses that any route can give are in `COMMON_ANSWERS`.
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
 from typing import Any
 

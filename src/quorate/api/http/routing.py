@@ -4,8 +4,6 @@ A route declares its path, parameters, body and all its possible responses. Path
 segments (see `parameters`), and the first path that matches wins. HEAD is routed like GET.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cached_property
 from typing import Any

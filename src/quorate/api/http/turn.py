@@ -4,8 +4,6 @@ A request takes its turn once its body has arrived, so a slow upload holds up no
 response is ready, so a slow reader does not either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

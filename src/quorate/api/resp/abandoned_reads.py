@@ -10,8 +10,6 @@ its replies. But a closed socket answers data with a reset. So there are three s
 TCP keepalive finds the remaining closed sockets within minutes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.client_presence import SLOW_REPLY_MS

@@ -12,8 +12,6 @@ socket.
 `pops` resolves writes with an unknown outcome, and requeues elements.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial

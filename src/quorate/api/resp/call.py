@@ -5,8 +5,6 @@ plain functions (`data.workspaces.operations`), and those with several steps are
 alone, in a transaction and in a script. Only its session differs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Unpack, cast

@@ -1,8 +1,6 @@
 """Who a client is, and how it names keys. This is all that a data command knows about its client, so a leader can
 rebuild it for a client of another node (`leader.runner`)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.logins import Login

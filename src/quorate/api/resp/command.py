@@ -4,8 +4,6 @@ Redis Cluster clients fetch this table when they connect, and route each command
 why the table includes the `KV.*` commands.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, Unpack

@@ -1,7 +1,5 @@
 """Starts each command of a connection as soon as the earlier ones allow it. `tickets` and `pipeline` have the rules."""
 
-from __future__ import annotations
-
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import may_use_internal_key
 from quorate.api.resp.command import Command

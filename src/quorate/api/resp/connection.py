@@ -13,8 +13,6 @@ Each parsed command goes to `dispatch`. There is no task per connection or comma
 waits in the node's `FairQueue`. Once admitted, it starts commands until its turn is over.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

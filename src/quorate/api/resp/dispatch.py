@@ -1,7 +1,5 @@
 """Decides what happens to a command that has arrived: it is refused, queued for EXEC, or run (`command_order`)."""
 
-from __future__ import annotations
-
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import check_queued
 from quorate.api.resp.client_state import CONSISTENT_READS

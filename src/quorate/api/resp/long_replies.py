@@ -1,7 +1,5 @@
 """Encodes replies with many elements in steps, so that other requests can run in between."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.api.resp import replies

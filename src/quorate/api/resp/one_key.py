@@ -1,7 +1,5 @@
 """Runs commands atomically on one always-writable key: a MULTI, a script, or a part of a pipeline."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

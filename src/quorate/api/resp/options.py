@@ -1,7 +1,5 @@
 """Parses the options of commands. An option is a case-insensitive name, with one value or none."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

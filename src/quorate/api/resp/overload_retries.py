@@ -8,8 +8,6 @@ A request with a deadline is never retried, because its client may have switched
 client has given up, unless its command is partly done.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import cast
 

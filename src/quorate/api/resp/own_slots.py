@@ -5,8 +5,6 @@ times. A node cannot tell the two apart, so a cluster client ends its name with 
 on all their connections.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.resp.call import Call

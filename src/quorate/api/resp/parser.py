@@ -11,8 +11,6 @@ Invariants:
 - After a `ProtocolError`, the connection must be closed.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

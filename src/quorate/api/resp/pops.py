@@ -9,8 +9,6 @@ its element would wait behind them, and be lost if the client disconnected.
 A transaction or script also waits for its outcome, but is never undone, because other clients may have seen its writes.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The two versions differ in nulls, floats, maps, sets, and messages to subscriber
 verbatim strings, because several clients mishandle them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

@@ -10,8 +10,6 @@ read, or whose inner commands are checked one by one.
 A command is denied before it does anything, so the reply reveals nothing about the data.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from quorate.api.resp.command import USUAL_ARGUMENTS_MAX, Command

@@ -8,8 +8,6 @@ A node keeps two positions for each scan. Their total number is bounded, and the
 cursor is random, and valid only for the user and the scan that it was made for.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 

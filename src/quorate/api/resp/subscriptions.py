@@ -6,8 +6,6 @@ connection is producing the reply to EXEC, its messages wait, so that they do no
 As in Redis, a subscriber that falls too far behind is disconnected.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, Protocol
 

@@ -7,8 +7,6 @@ If a change may have been missed, all clients are told to empty their caches. Wh
 keys are invalidated although they have not changed, as in Redis.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress

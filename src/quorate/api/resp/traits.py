@@ -6,8 +6,6 @@ that the node must put back if the client has gone, and announces the keyspace e
     on_key("spop", spop, 2, 3, "Remove members", WRITE, "set", pops=Pops.REQUEUED, events=removes("s", b"spop"))
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any, TypedDict

@@ -4,8 +4,6 @@ A connection costs more than a cheap request, and each client that times out ope
 leave no time for requests. Those that are not accepted wait in the kernel, which costs nothing.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.admission.backlog import REVIEW_MS

@@ -6,8 +6,6 @@ times the usual, the rate of background work is halved, down to `RATE_MIN_PER_S`
 rate grows.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 WINDOW_MS: Final = 250.0

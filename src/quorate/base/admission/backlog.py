@@ -5,8 +5,6 @@ a second: the node then gets only clients that have left. With a backlog of 100,
 ignores the others, who try again by themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import ceil
 from typing import Final

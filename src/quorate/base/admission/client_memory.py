@@ -12,8 +12,6 @@ Redis closes the largest client instead, but under overload that is the one whos
 connections wait could deadlock, because incomplete commands can fill the memory.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from quorate.base.limits import CLIENT_HELD_BYTES_MAX, CLIENT_STALLED_MS, CLIENT_UNCOUNTED_BYTES, CLIENTS_HELD_BYTES_MAX

@@ -3,8 +3,6 @@
 Most clients state no deadline. Their timeouts only show when they close their connections.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import COMMAND_WAIT_MS_MAX

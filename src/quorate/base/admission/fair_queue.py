@@ -27,8 +27,6 @@ A request with a deadline needs no such guess. It waits until half of its time i
 (`refusals`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from heapq import heapify, heappop, heappush
 from math import inf

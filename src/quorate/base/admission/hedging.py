@@ -5,8 +5,6 @@ overloads the cluster when all are (scylladb#5715). So each extra request costs 
 tokens. That limits the extra load to a fixed fraction of the regular load.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 QUANTILE: Final = 0.95

@@ -12,8 +12,6 @@ extends the limit and tells B (`node.common.requests.inquiries`). If only B stal
 and B, whose limit has ended too, does not begin the write when it wakes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -8,8 +8,6 @@ seconds after a peak.
 Requests cost nothing here. The meter reads counters, and looks at the connections once in each busy period.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """What a command may ask about its client. `api.client_presence` has the answers for a client with a connection."""
 
-from __future__ import annotations
-
 from typing import Final
 
 

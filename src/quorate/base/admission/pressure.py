@@ -1,7 +1,5 @@
 """What a front end needs to know in order to make its clients wait."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

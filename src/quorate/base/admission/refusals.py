@@ -5,8 +5,6 @@ prompt refusals would leave no time for anything else. A late one slows its clie
 client gives up first.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What the `FairQueue` knows about each connection (`Seat`), and about each user (`Share`)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from enum import Enum

@@ -1,8 +1,6 @@
 """Throttles bulk copies (bootstrap, restore and hints). They work in short *steps*, each on a block of records. At most
 one step runs in each iteration of the event loop."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -5,8 +5,6 @@ The window holds less work while a light client must not wait behind it, or whil
 It is not always that small, because slow disks need many requests in flight.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

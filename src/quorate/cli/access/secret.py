@@ -4,8 +4,6 @@ The secret is never sent over the client port, so a client password is not enoug
 member's data directory.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from pathlib import Path

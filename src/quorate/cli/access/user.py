@@ -4,8 +4,6 @@ Passwords are hashed here, so no other program sees them. They come from a promp
 other users of the machine can read command lines.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys

@@ -3,8 +3,6 @@
 These commands are harmless with most arguments, so a script needs `--yes` only if there is something to lose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorate.base.plain_text import printable_line

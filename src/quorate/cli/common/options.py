@@ -1,7 +1,5 @@
 """Options, argument types and confirmation prompts that many commands share."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -4,8 +4,6 @@ A wrapper script may override its own options in this way, as in `quorate get --
 the option selects data, the user probably meant both values, and the command is refused.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from copy import copy
 from functools import partial

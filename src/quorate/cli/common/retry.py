@@ -4,8 +4,6 @@ A job stops when none of its requests has succeeded for `patience_s`. A limit fo
 thousand rows in flight and one slow node, some row always runs out of attempts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

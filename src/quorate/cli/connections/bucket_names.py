@@ -3,8 +3,6 @@
 Buckets need no creation, so a bucket counts as existing if it has keys or properties.
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable
 from quorate.cli.connections.link import Link

@@ -1,7 +1,5 @@
 """Fetches how much the buckets hold, for commands that announce what they would destroy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The cluster's time, by which values expire and a history is cut. This machine's clock may be wrong."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from functools import cached_property

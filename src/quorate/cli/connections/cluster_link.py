@@ -7,8 +7,6 @@ ignored.
 A request that changes state is sent to another node only if the first node certainly did not execute it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

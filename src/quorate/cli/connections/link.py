@@ -9,8 +9,6 @@ If a node's port is full or slow to answer, the link tries its admin port, and t
 The main port comes first, because an older node, a load balancer or a firewall may offer no other.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

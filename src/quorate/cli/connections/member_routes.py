@@ -4,8 +4,6 @@ Behind a forwarded port, the members' addresses are unreachable, or belong to an
 The choice is made once, before the work begins, so that no connection attempt prolongs a backup's pause.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ A waiting node has no client port yet, but answers health checks. Without checki
 starting a node where one is already running.
 """
 
-from __future__ import annotations
-
 import json
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final

@@ -1,7 +1,5 @@
 """Asks the members that the node of --node does not reach, so that a command can show both sides of a partition."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

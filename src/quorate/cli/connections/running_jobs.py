@@ -1,7 +1,5 @@
 """Asks the nodes for their long jobs, and waits for them."""
 
-from __future__ import annotations
-
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
 from quorate.cli.output.jobs import job_bar, slowest_progress

@@ -1,7 +1,5 @@
 """Describes what a limit on size would lose, and the limits that an import or a restore may exceed."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Reads the descriptions of DynamoDB tables."""
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.base.keyspace import canonical_name

@@ -4,8 +4,6 @@ The options apply to every connection of the process, including those to members
 those on other threads. So they are stored here, and commands do not pass them on.
 """
 
-from __future__ import annotations
-
 import socket
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Fetches and prints the flushes and deletions that can be undone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A new n, r or w takes effect after the nodes have moved the data. The command on
 `cli.membership`.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 import time

@@ -4,8 +4,6 @@ Each takes one change of the ring, whatever the bucket's size. `staged_replaceme
 same way, for `bucket load` and `restore --replace`.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """`bucket load`: import files into a hidden new epoch (generation) of a bucket, verify every row, and make it live."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Describes the data that a change of bucket properties would destroy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from math import inf

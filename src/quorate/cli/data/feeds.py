@@ -1,7 +1,5 @@
 """`feed` and `watch`: change feeds."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

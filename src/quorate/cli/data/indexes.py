@@ -1,7 +1,5 @@
 """`index create`, `drop`, `list` and `query`: secondary indexes."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`maxmemory`: the limit on all Redis databases together."""
 
-from __future__ import annotations
-
 import click
 
 from quorate.base.byte_sizes import REDIS_UNITS, format_size, parse_size

@@ -4,8 +4,6 @@ Stdout is made for pipes: `get` writes only the value, and `put` and `delete` wr
 people go to stderr.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mimetypes
 import os

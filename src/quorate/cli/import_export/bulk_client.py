@@ -1,7 +1,5 @@
 """Wraps the asynchronous client for imports, exports and restores, which send many requests concurrently."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`import` and `export`: copy a whole bucket from or to a file."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

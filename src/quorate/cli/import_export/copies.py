@@ -3,8 +3,6 @@
 The record is an SQLite file, because the keys may not fit into memory.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Iterable, Mapping

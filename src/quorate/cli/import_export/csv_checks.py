@@ -4,8 +4,6 @@ Nothing here chooses a dialect. A file that shows another one is refused with th
 RFC 4180 the likelier reading gives a warning.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple

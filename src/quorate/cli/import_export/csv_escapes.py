@@ -11,8 +11,6 @@ DSBulk escapes only inside quoted fields, and quotes each field that has a quote
 A backslash is also an ordinary character in CSV, so the user must name the style.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 `csv.Sniffer` is not used, because it guesses from the data, and a wrong guess would store wrong values.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterator

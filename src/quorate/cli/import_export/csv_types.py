@@ -5,8 +5,6 @@ the column's name, as in `total (N)`. Without that, the number 12 and the string
 strings, and the user gets the option that converts them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

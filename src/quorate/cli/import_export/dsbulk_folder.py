@@ -1,7 +1,5 @@
 """Finds the files that DSBulk, Cassandra's bulk unloader, writes into one folder: output-000001.csv, and so on."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -12,8 +12,6 @@ A file may have several documents, such as the pages of a scan. An ordinary row 
 object is a document only if all its fields are known. `dynamodb_items` interprets the extracted rows.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from functools import partial

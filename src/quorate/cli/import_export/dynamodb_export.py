@@ -9,8 +9,6 @@ All data files are checked and joined before a row is stored, so an incomplete d
 `dynamodb_items` interprets their lines.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import os

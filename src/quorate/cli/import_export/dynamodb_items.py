@@ -3,8 +3,6 @@
 In an ordinary bucket, an item becomes plain JSON, without the types. `table_rows` stores items in tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, BinaryIO, Final, NamedTuple

@@ -20,8 +20,6 @@ Format 3 adds `"bucket_ttl": true` to a value whose `expires` comes from its buc
 with a `ttl` declares format 3, so earlier versions can still read all other exports.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from typing import Annotated, Any

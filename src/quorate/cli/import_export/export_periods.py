@@ -1,7 +1,5 @@
 """Decides whether DynamoDB's exports continue those that earlier commands have imported."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import NamedTuple
 

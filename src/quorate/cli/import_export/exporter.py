@@ -4,8 +4,6 @@
 `conflicts=none` bucket from a snapshot, so that it has each transaction completely or not at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bz2
 import contextlib

@@ -1,7 +1,5 @@
 """Imports one file or folder: checks it, stores its rows, and prints the outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

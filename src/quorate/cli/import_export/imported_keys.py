@@ -1,7 +1,5 @@
 """The file that records what imports of files have written to a bucket. Several imports can use it at a time."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

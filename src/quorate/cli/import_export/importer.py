@@ -12,8 +12,6 @@
   that they extend the same collection. After one part is rejected, all later parts are too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator

@@ -6,8 +6,6 @@ since. The journal's file is replaced atomically. It is removed when the import 
 refused before its first row.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Reads a JSON file of any size value by value, and writes rows as JSON Lines. Numbers keep their digits."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

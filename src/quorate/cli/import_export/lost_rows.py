@@ -1,7 +1,5 @@
 """Refuses an import or load that would lose rows, unless the user allows that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ put of a plain value carries the context of that read, so it does not replace a 
 A copy is recorded after it is written. If the import is killed before that, the key equals its row, which is accepted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto

@@ -7,8 +7,6 @@
 (1 row)          a footer
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -3,8 +3,6 @@
 Only Redis reads every version of its formats. It gets a copy, because it moves and truncates AOF files on loading.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 The keys' hashes go to a temporary SQLite file, and are sorted once at the end, so memory does not grow with the rows.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The values of several fields are joined with colons. In all but the last, a back
 so rows that differ in one of these fields never share a key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Any
 

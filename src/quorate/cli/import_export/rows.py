@@ -9,8 +9,6 @@ position from which another reader can continue.
   rejected, and reading continues on the next line. `csv_checks` first refuses a file of another dialect.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 import re

@@ -3,8 +3,6 @@
 Exports and imports go through a temporary file, because they may have to start again.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A file that needs converting is copied to a temporary file first. So a truncated
 before any row is stored, and the journal's offsets are the same in each run.
 """
 
-from __future__ import annotations
-
 import bz2
 import codecs
 import csv

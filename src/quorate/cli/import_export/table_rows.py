@@ -7,8 +7,6 @@
 - A file from `quorate export` is stored unchanged, so it must come from a table with the same key schema.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress

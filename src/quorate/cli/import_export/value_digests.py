@@ -3,8 +3,6 @@
 A digest is a sum over siblings and members. So their order does not matter, and the parts of a collection add up.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

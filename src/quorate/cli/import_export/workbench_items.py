@@ -3,8 +3,6 @@
 {"M": {"on": true, "size": {"N": 4}}} becomes {"M": {"on": {"BOOL": true}, "size": {"N": "4"}}}.
 """
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any, Final
 

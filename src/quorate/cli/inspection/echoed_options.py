@@ -1,7 +1,5 @@
 """The part of `status` that lists the DynamoDB tables whose encryption or recovery is only echoed."""
 
-from __future__ import annotations
-
 from quorate.base.errors import OutcomeUnknown, Unavailable
 from quorate.cli.connections.link import Link
 from quorate.cli.output.tables import names_text, show_line

@@ -1,7 +1,5 @@
 """The lines of `status` about the history, from which `restore --to` loads any second."""
 
-from __future__ import annotations
-
 import time
 
 from quorate.base.plain_text import printable

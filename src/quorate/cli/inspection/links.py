@@ -1,7 +1,5 @@
 """The links in `quorate status`: a table of backlogs, and warnings about the network."""
 
-from __future__ import annotations
-
 from quorate.cli.output.tables import duration_text, names_text, show_table, size_text
 from quorate.interface.reports.documents import ClusterDocument, LinkStatus
 

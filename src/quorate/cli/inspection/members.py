@@ -1,7 +1,5 @@
 """`members` and `ring`: the nodes of the cluster, those that are waiting to join, and their shares of the ring."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The warning of `quorate status` about overloaded nodes. The dashboard has the same in `overload.js`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from math import ceil
 from typing import Final

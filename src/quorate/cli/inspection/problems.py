@@ -1,7 +1,5 @@
 """The warnings of `quorate status`: one line for each problem in the cluster's reports."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ The output never promises more than was measured. Shares are rounded down, and a
 1 (`resolution` in the document) is shown as "more than".
 """
 
-from __future__ import annotations
-
 from math import floor
 
 import click

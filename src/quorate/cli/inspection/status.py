@@ -1,7 +1,5 @@
 """`status` and `hints`: show the cluster's state, and the writes that await delivery."""
 
-from __future__ import annotations
-
 import click
 
 from quorate.cli.connections.link import Cluster, node_options

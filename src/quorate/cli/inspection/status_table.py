@@ -4,8 +4,6 @@ A host's row adds up its workers' rates and sizes. For health it shows the worst
 visible. Quantiles cannot be added, so it shows the highest, which is an upper bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`tasks`: the background tasks of all nodes."""
 
-from __future__ import annotations
-
 import click
 
 from quorate.cli.connections.link import Cluster, node_options

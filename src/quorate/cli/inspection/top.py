@@ -1,7 +1,5 @@
 """`top`: the hosts' load, the busiest buckets and users, hot and large keys, and slow commands."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

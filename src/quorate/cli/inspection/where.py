@@ -1,7 +1,5 @@
 """`where`: every copy of one key, on its replicas and in hints."""
 
-from __future__ import annotations
-
 import click
 
 from quorate.base.plain_text import printable_line

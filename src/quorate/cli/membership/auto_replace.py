@@ -1,7 +1,5 @@
 """`auto-replace`: lets the cluster replace a dead host without an operator."""
 
-from __future__ import annotations
-
 import click
 
 from quorate.base.limits import AUTO_REPLACE_DELAY_MAX_S

@@ -8,8 +8,6 @@ before the confirmation. So concurrent commands all finish. When a plan has ende
 completed or aborted.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

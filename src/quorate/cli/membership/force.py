@@ -5,8 +5,6 @@ and the writes on the lost nodes' side are discarded. So the command explains th
 unusual word to confirm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -1,8 +1,6 @@
 """`level show` and `level raise`: the cluster's feature level, which an operator raises as the last step of an
 upgrade."""
 
-from __future__ import annotations
-
 import click
 
 from quorate.cli.common.options import check_can_confirm, confirm, yes_option

@@ -4,8 +4,6 @@
 nodes continue with the plan.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ The cluster file lists only the founders. DIR/added.json gives each further node
 so that the next `quorate up` resumes it too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ A reset replaces the nodes with new ones, which have the same addresses and empt
 Erasing the data of running nodes instead would have to cover every kind of state that a client can create.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

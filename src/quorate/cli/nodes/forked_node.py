@@ -3,8 +3,6 @@
 The parent must have no threads. Where forking is unsafe, as on macOS, a new interpreter starts instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

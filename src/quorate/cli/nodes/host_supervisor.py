@@ -7,8 +7,6 @@ host exits with an error.
 SIGHUP applies a changed number of workers, and is then passed on to them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -9,8 +9,6 @@ that a key never has two replicas among the same node's workers.
 The layout is stored in DIR/cluster.json when the cluster is created. Later options that contradict it are refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """`local`: do to a node of `quorate up` what the dashboard's buttons do, and wait until the cluster has reacted."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """`start` runs a node or a host's workers in the foreground. `doctor` checks that a host can run a node."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -8,8 +8,6 @@ The supervisor starts the nodes, relays their output, and stops them. It holds n
   and how to start it again. `host_supervisor` adds restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -16,8 +16,6 @@ Changing K moves no data, and stops no member: that takes an operator's plan. A 
 files and ports, and is renamed to n4.1.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ accept the short one (`metadata.workers`). Commands that the output quotes in `b
 they may contain addresses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Shows the progress of long jobs (`base.jobs`): as a table, or in the command that waits for them."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

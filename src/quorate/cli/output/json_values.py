@@ -1,7 +1,5 @@
 """Formats keys and values for JSON output: text as text, JSON as JSON, and other bytes in Base64."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

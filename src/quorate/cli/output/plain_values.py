@@ -1,7 +1,5 @@
 """Shows stored values as plain JSON, for people and for tools such as jq. They cannot be imported again."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Sequence

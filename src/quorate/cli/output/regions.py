@@ -1,7 +1,5 @@
 """Regions in the output of commands. A cluster with one region shows none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorate.cli.output.tables import duration_text, show_table

@@ -3,8 +3,6 @@
 Tables and bars use rich. Importing it takes longer than the rest of a command, so it is imported only when needed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

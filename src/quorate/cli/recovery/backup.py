@@ -6,8 +6,6 @@ storage that all nodes reach by the same path.
 Multi-key transactions pause while the nodes copy their stores, so that no backup has half a transaction.
 """
 
-from __future__ import annotations
-
 import difflib
 import threading
 import time

@@ -10,8 +10,6 @@ The ring lists the restore until it has finished (`unfinished`). A replacement t
 because its interruption changes nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """`detach`: turn copies of a cluster's data directories into a separate cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The command line's side of the history: `backup --history`, `backup stop-history` and `restore --to`."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence

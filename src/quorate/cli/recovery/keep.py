@@ -1,7 +1,5 @@
 """The option `backup --keep`, which takes a number of backups or a period."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import click

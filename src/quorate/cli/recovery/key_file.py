@@ -4,8 +4,6 @@ Each line is a key of 64 hexadecimal digits. The last key encrypts, and all of t
 appends a line, and cannot lose an earlier key.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

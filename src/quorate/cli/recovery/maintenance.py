@@ -4,8 +4,6 @@ A repair is one pass of anti-entropy (SOSP 2007, §4.7), for example after a dis
 of all its records, and then compares with every other node. If a command is interrupted, the current node finishes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

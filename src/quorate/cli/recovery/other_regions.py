@@ -4,8 +4,6 @@ In an always-writable bucket, a node checks only in its own region that a key is
 region. Meanwhile the others refuse the bucket's writes, and are asked for the last write of each key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Sends the records of a backup to the cluster in batches, and counts the outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """`restore`: choose the state and the part of it to load. `bucket_restore` or `keys.key_restore` then loads it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ Each key that a transaction wrote together with others carries a *trace* flag, s
 Feature level 2 wrote no traces, so all its `conflicts=none` buckets count as having them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 

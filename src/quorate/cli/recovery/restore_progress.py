@@ -1,7 +1,5 @@
 """Shows the progress of a restore, and sends it to one node, so that `quorate status` and the dashboard list it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -9,8 +9,6 @@
 - A backup from before feature level 16 may not set `durability` at all. Its buckets then follow the target's default.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Applies the cluster-wide settings of a backup. `restored_properties` applies those of buckets, and the users."""
 
-from __future__ import annotations
-
 import shlex
 
 import click

@@ -1,7 +1,5 @@
 """Reads the keys of a backup as clients saw them, and changes their TTLs for a restore."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@ none                    the newest in SRC: the history's latest second, or else 
 --to, --id              as named
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field

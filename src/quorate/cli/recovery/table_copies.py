@@ -1,7 +1,5 @@
 """Describes the copy of a DynamoDB table that `restore --as` makes. As in DynamoDB, it has no TTL."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 

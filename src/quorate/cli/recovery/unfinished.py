@@ -1,7 +1,5 @@
 """Lists a restore in the ring until it has finished (`metadata.restores`), and implements `restore --abort`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Opens a backup for `backup verify` and `restore`, and checks it before any of it reaches a cluster."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import threading

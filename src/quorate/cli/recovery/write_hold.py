@@ -1,7 +1,5 @@
 """Makes some nodes refuse a bucket's writes while this command runs (`other_regions`)."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

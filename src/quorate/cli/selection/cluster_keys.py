@@ -1,7 +1,5 @@
 """Finds selected keys in a running cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Interprets --bucket, --prefix, --key, --keys-from and --written-between. Different options narrow each other."""
 
-from __future__ import annotations
-
 import os
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Sequence

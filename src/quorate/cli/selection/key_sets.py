@@ -1,7 +1,5 @@
 """Keeps lists of keys in temporary SQLite databases, because they may not fit in memory."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Lists the selected keys that a command has left unchanged, in a file that --keys-from can read."""
 
-from __future__ import annotations
-
 import tempfile
 from collections import Counter
 from collections.abc import Iterable

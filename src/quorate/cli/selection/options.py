@@ -1,7 +1,5 @@
 """Declares the options that select keys. The delete of one key loads this module, so it imports little."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import IO, Any, NamedTuple, cast

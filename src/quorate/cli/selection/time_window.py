@@ -1,7 +1,5 @@
 """The times of `--written-between` and `--to`."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Converts the records, hints and storage keys of data format 1."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

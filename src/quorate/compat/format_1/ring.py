@@ -8,8 +8,6 @@ the only one that all nodes share. This gives the secret no power that it did no
 `quorate secret rotate` replaces both with random ones. Until then, a wrong secret can be corrected (`with_secret`).
 """
 
-from __future__ import annotations
-
 import hmac
 from typing import Any
 

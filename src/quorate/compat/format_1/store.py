@@ -5,8 +5,6 @@ markers (`dynamo.versions.actor`) are dropped, so every later write uses a new i
 and hints stay as they are, and repair replaces them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

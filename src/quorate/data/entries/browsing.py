@@ -1,7 +1,5 @@
 """Lists keys, and pages of a key of any type, for the dashboard."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from operator import attrgetter
 from typing import Final, NamedTuple

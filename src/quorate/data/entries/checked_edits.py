@@ -5,8 +5,6 @@ In a `conflicts=none` bucket, the check and the write are one transaction. In ot
 guard under the key's lease (`values.plain.conditional_writes`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import isnan
 

@@ -4,8 +4,6 @@ Such a number can be anywhere: as text, 5000 lies between 499 and 501. So the se
 repeated values, and reads only the keys of suspicious entries, since an entry may be outdated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ The number 25 may be stored as 25.0. The text 10115 is stored as "10115" by Pyth
 looks like JSON. Terms are a stored format, so a query reads these parts of the index too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal

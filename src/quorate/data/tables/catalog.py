@@ -11,8 +11,6 @@ A rollback brings a deleted table back as it was last stored: flagged as `deleti
 read of its description *revives* it, so no node can finish the deletion a second time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

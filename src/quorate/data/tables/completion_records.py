@@ -4,8 +4,6 @@ A reply may have the item's attributes, so each delete of the item erases it. Th
 still does not run twice.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

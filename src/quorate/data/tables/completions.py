@@ -19,8 +19,6 @@ recognised even if a clock is wrong by hours. A transaction without a token gets
 id. That token stops only the retries of the same request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple

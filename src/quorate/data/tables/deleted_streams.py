@@ -11,8 +11,6 @@ Copying is idempotent, so any node can continue it after an interruption. To rea
 the deleted table.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The errors of operations on tables. They use DynamoDB's types and messages, because programs match on both."""
 
-from __future__ import annotations
-
 from typing import Any, Final, Self
 
 from quorate.base.errors import CallerError

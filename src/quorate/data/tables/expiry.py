@@ -5,8 +5,6 @@ without pauses, like one client with a batch of requests in flight. Throttled, i
 A batch whose items have the same replicas takes one commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ is not declared yet, is being built or is unavailable, the query reads the item 
 instead, and sorts the items itself. So an index answers correctly as soon as it is in the description.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.base import steps

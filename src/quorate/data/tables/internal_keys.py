@@ -4,8 +4,6 @@ The front ends check this, and not the write gate, which cannot tell a table's o
 mistakes. Only rights restrain a user who imitates an import.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Turns the key condition of a query into a range of bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

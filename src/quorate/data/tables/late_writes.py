@@ -17,8 +17,6 @@ Rejected: checking the description in each commit. That would be simpler, but wo
 keys.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """DynamoDB's limits, from its API reference, and the bounds of this implementation."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import KIB, MIB

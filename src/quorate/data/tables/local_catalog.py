@@ -3,8 +3,6 @@
 Such a description may be old, so it never enters the cache of `Catalog`, on which writes rely.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.data.fan_out import for_each

@@ -1,7 +1,5 @@
 """DynamoDB's numbers: decimals of 38 digits. They are kept as plain text, so equal numbers are equal strings."""
 
-from __future__ import annotations
-
 import re
 from decimal import Context, Decimal
 from typing import Final

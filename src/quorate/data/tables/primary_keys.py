@@ -1,8 +1,6 @@
 """Builds the key under which an item is stored (`table` shows the layout). Every request does that, and `table` cannot
 be compiled."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from xxhash import xxh3_64_hexdigest

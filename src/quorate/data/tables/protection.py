@@ -3,8 +3,6 @@
 These checks prevent mistakes. They are not atomic with the command that follows them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Reads items: by key, as a snapshot, and in the pages of a query or scan."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Deletes and restores items for `quorate delete` and `quorate restore`, with records in the table's stream."""
 
-from __future__ import annotations
-
 from quorate.data.keys import Key
 from quorate.data.session import Session
 from quorate.data.tables import writes

@@ -1,7 +1,5 @@
 """Finds the keys that the `WHERE` clause of a PartiQL statement selects, so that it reads no more than it needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import product

@@ -1,7 +1,5 @@
 """Reads and writes the JSON documents in a table's bucket, and bounds the time and memory of decoding them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ Rejected: a pointer from each item to its latest record. It would be simpler, bu
 benefit of a few retries.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -9,8 +9,6 @@ records inside each item would avoid that shared key, but every proposal, repair
 them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

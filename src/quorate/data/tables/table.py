@@ -12,8 +12,6 @@ into a new table of that name.
 The bucket holds the whole table, so a backup or export of the bucket restores it.
 """
 
-from __future__ import annotations
-
 from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 

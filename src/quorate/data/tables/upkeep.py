@@ -7,8 +7,6 @@ A whole table is read only to count its items, or if its TTL attribute has no in
 per step and then pauses. Other tables are processed during the pause, so a large table does not delay a small one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple

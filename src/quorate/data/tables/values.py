@@ -4,8 +4,6 @@ Values are checked once, when they arrive, and made canonical: numbers in plain 
 are equal in Python, and a stored item can be sent as it is. Values are never changed in place.
 """
 
-from __future__ import annotations
-
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable
 from typing import Any, Final

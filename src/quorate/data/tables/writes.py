@@ -7,8 +7,6 @@ item, its first attempt needs no workspace (`data.transactions.uncontended`).
 A delete also reads the item's completion records, and erases their replies in the same commit (`completion_records`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol

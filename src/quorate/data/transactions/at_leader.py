@@ -4,8 +4,6 @@ An operation runs on the leader's open keys from start to end, like a plain func
 leader declines. `outbox` sends transactions here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 

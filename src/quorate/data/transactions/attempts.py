@@ -5,8 +5,6 @@ lost race, the transaction takes a *ticket* (a priority based on its start time)
 (`node.consistent.lock_table`). The oldest ticket goes first, so no transaction starves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ Otherwise it leaves a record of its own, which stops the commit if it is still i
 The commit itself is not repeated, because a pop could then take an element long after its client has left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ Such a run never commits: the runner reads the missing keys, and starts again. I
 key, a script with a thousand undeclared keys would need a thousand runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ This is no transaction. Racing writers agree on a winner, and a reader of severa
 values it has found. But separate reads can see a part of a multi-put, and its node may fail halfway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from typing import Final

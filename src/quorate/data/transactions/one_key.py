@@ -4,8 +4,6 @@ They run here, on a copy of the key, like any transaction. The key's coordinator
 changes as one write if the key has not changed since (`node.available.merging.batches`). Otherwise they run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final

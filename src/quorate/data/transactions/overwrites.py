@@ -1,7 +1,5 @@
 """Reduces commands that only overwrite keys to one write for each key, and works out what each command has done."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

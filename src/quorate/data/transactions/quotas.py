@@ -4,8 +4,6 @@ A transaction is judged by its net effect, because many that free space also wri
 list, and XREADGROUP notes its deliveries. The store checks single puts (`node.common.parts.write_gate`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from typing import Final

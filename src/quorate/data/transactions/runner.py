@@ -5,8 +5,6 @@ one key is enough. A batch's transactions run one after the other in one workspa
 takes one write for all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import partial, wraps
 from typing import Any, Concatenate, Final, NamedTuple

@@ -5,8 +5,6 @@ commit is one conditional put. The attempt reads and commits as the runner does 
 guarantees. If it meets another writer, it does nothing, and the caller runs an ordinary transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -3,8 +3,6 @@
 It serves HTTP transactions and KV.TRANSACT, with which the Python clients commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A payload is `_MAGIC`, the value's content type, a line feed, the value, and a c
 dumped as its typed value. As in Redis, the TTL is not included.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

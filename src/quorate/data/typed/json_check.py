@@ -1,7 +1,5 @@
 """Checks that a value with a JSON content type is JSON. Otherwise every client that decodes it would fail."""
 
-from __future__ import annotations
-
 import json
 from typing import Final, NoReturn
 

@@ -1,7 +1,5 @@
 """Describes what a key holds in a few bytes, so that a restore can compare it with a backup."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, NamedTuple
 

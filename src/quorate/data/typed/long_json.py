@@ -1,8 +1,6 @@
 """Encodes and decodes megabytes of JSON in steps, between which other requests run. The results match those of the
 standard `json` module."""
 
-from __future__ import annotations
-
 import json
 import re
 from math import inf

@@ -1,7 +1,5 @@
 """Reads the values in a bucket's snapshot, in the forms that KV.GET and KV.GETPART return."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import cast
 

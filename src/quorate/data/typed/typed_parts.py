@@ -9,8 +9,6 @@ part cannot revive a deleted or expired collection, or join a new one. Clients m
 In an always-writable bucket, another node can coordinate a concurrent delete, so the check is repeated after the write.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

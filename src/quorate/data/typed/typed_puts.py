@@ -10,8 +10,6 @@ import. Small values are excluded, because a program may reset a set to the same
 cases the outcome is unknown.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

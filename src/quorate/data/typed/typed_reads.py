@@ -1,7 +1,5 @@
 """Converts the paged collections in the results of gets, puts and listings to typed values."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.errors import CallerError

@@ -7,8 +7,6 @@ of a stream. A hash field with a TTL has `{"value": "…", "expires_at_ms": 1900
 Bytes that are not UTF-8 become lone surrogates, as in Python's file names, so every export can be imported again.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from base64 import b64decode, b64encode

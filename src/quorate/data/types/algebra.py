@@ -1,7 +1,5 @@
 """Unions, intersections and differences of sets and sorted sets. Other requests run while large ones are combined."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial

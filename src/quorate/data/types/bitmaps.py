@@ -4,8 +4,6 @@ Changing bits needs a `conflicts=none` bucket. Elsewhere two concurrent changes 
 see the bits of only one.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple

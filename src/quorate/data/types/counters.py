@@ -1,8 +1,6 @@
 """Counters: strings that hold a number. Each node keeps its own sum of increments, so no concurrent increment is
 lost."""
 
-from __future__ import annotations
-
 from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
 from quorate.data.ttls import BUCKET

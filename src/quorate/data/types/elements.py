@@ -4,8 +4,6 @@ A collection is a sorted list of elements. An element's name is one byte for the
 by the *member*: a hash's field, a set's member, or a list's position.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice, repeat

@@ -3,8 +3,6 @@
 A value that is written concurrently with such a change keeps its own TTL.
 """
 
-from __future__ import annotations
-
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session, put_at_leader
 from quorate.data.ttls import TTL_MS_MAX

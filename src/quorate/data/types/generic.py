@@ -1,7 +1,5 @@
 """Operations on keys of any type: existence, deletion, copying and renaming."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

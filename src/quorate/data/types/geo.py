@@ -4,8 +4,6 @@ A geohash interleaves the bits of a longitude and a latitude. So each square of 
 search reads only the few squares that cover its area.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from heapq import heappop, heappush, heappushpop
 from math import asin, cos, degrees, floor, isfinite, radians, sin, sqrt

@@ -1,7 +1,5 @@
 """Hashes. Each field merges separately: of two concurrent values, the later one wins."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, cast
 

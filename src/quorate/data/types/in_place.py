@@ -12,8 +12,6 @@ If one edit cannot express the result, the command replaces the key on condition
 retries. This is only a fallback, because on a busy key it might never succeed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import groupby

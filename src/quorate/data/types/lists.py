@@ -9,8 +9,6 @@ requeued element returns to its old position.
 A negative index counts from the end. A range includes both ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count as count_from

@@ -5,8 +5,6 @@ the members that the key's coordinator has removed for it under a lease, and cho
 of one node choose different members, so one write can serve them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Set
 from functools import partial
 from typing import Final

@@ -8,8 +8,6 @@ outcome it is retried only while the keys are unchanged. In an always-writable b
 the store completes the write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Final, NamedTuple, cast

@@ -8,8 +8,6 @@ The check that a key is unchanged is part of the write. In an always-writable bu
 and is ordered before every write that it has not seen (`values.plain.conditional_writes`).
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec.structs import replace

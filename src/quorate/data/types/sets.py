@@ -1,7 +1,5 @@
 """Sets. Each member merges separately: if one client adds it while another removes it, it stays."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence, Set
 from itertools import repeat
 

@@ -4,8 +4,6 @@ In an always-writable bucket, conditions are checked only against the coordinato
 misses members that are added between its read and its write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence, Set, Sized
 from math import inf, isclose, nextafter
 from typing import Final, NamedTuple, cast

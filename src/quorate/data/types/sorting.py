@@ -3,8 +3,6 @@
 A *pattern* names another key, or a field of a hash, for each member: `weight:*` or `user:*->age`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import isnan, nan

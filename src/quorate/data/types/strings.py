@@ -4,8 +4,6 @@ Conditions need a `conflicts=none` bucket, because elsewhere two concurrent writ
 always-writable bucket, the key's coordinator applies APPEND, SETRANGE and KEEPTTL in one step.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

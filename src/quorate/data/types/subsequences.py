@@ -4,8 +4,6 @@ A row of the usual table is stored as bits, and computed from the previous row w
 A bit is 0 where the length of the subsequence grows by one.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from quorate.base.errors import CallerError

@@ -4,8 +4,6 @@ The put contains only what the commands wrote. It has no TTL unless a command se
 exactly as if the commands had run alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A draft records what a transaction has written to one key. `draft_puts` turns it into a single put."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.keyspace import key_hash

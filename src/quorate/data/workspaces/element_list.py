@@ -5,8 +5,6 @@ changes in place. A command runs on a *partial record*: the TTL, the elements th
 keeps the key alive.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Set
 from typing import Final

@@ -8,8 +8,6 @@ It also records which nodes each command would need alone. The commit's changes 
 change, and a later command can cancel an earlier one's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final

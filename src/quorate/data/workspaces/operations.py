@@ -8,8 +8,6 @@ and no coroutine is created. On another node, `count_members` returns a coroutin
 `then`. Both kinds of operation can be awaited. Unlike `async def`, such a function may raise before it is awaited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 

@@ -4,8 +4,6 @@ Such a *publication* travels with its write, and the group's leader publishes it
 (`node.consistent.groups.publications`). Only the leader knows the order of the commits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Final, Protocol

@@ -3,8 +3,6 @@
 `ask` takes a callback, and the other functions are for coroutines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any

@@ -19,8 +19,6 @@ Recording an answer is on the path of every request, so it only updates a few nu
 all peers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Final, Literal, NamedTuple

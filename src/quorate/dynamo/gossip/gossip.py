@@ -25,8 +25,6 @@ A state may be out of date. So a decision that affects correctness may rely only
 true.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Annotated, Final

@@ -3,8 +3,6 @@
 The node's gossip generation is stored before the first round, so that its state supersedes those from before a restart.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """The failure detector's messages. Those of the gossip protocol are in `gossip`."""
 
-from __future__ import annotations
-
 from quorate.base.ranges import (
     Count,
 )

@@ -1,7 +1,5 @@
 """Tracks which other members are connected and responsive, and decides in what order to ask them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final

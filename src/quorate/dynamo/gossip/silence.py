@@ -12,8 +12,6 @@ a short pause.
   runs only in brief bursts would be trusted again after each one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -11,8 +11,6 @@ The request continues instead of restarting, because later puts of a busy key wo
 Request i of a batch has the id `id + 1 + i`. The peer uses that id if the request needs a reply of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, ClassVar, Final
 

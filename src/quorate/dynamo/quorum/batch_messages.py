@@ -1,7 +1,5 @@
 """The messages that carry many gets or puts."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta

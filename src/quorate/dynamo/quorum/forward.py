@@ -7,8 +7,6 @@ arrived never ends as "not done". If no replica takes the request, this node ser
 A `RepeatPolicy` relaxes these rules for writes that are safe to repeat, because the replicas detect duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from math import inf

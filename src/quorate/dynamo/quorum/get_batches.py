@@ -4,8 +4,6 @@ Where possible, all gets in one iteration of the event loop go to the same repli
 next iteration prefers another replica, to spread the load.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

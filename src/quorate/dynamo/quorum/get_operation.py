@@ -8,8 +8,6 @@ Fallbacks replace unreachable replicas, because they may hold hints. But only re
 put, the workers of one host count once, so a host that is cut off is not its own fallback.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import ClassVar, Final

@@ -9,8 +9,6 @@ answer has a value, but never towards "not found". Even a fallback's tombstone p
 hold versions that it does not replace.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.net.messages import ABSENT_DIGEST

@@ -1,7 +1,5 @@
 """A *job* is a client's request with its key's partition and replicas. The coordinator passes it from step to step."""
 
-from __future__ import annotations
-
 from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.limits import SLOTS

@@ -1,7 +1,5 @@
 """The messages of gets and puts between nodes. *Elements* are the members of a collection or the parts of a counter."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """Creates the operations that run single gets and puts, for the coordinator and for its batches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

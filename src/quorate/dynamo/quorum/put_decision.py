@@ -19,8 +19,6 @@ Say a key has the replicas A, B and C, with W = 2. A has missed `SET k 1`, and n
 A batched put that meets none of these cases replies without `decide`, once W replicas have stored it (`put_batches`).
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

@@ -5,8 +5,6 @@ hint. If no such fallback is left, the coordinator keeps the hint itself, which 
 uses no fallbacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from quorate.dynamo.gossip.peers import Peers

@@ -11,8 +11,6 @@ other. Its side then *borrows*: it counts one copy on the other side in place of
 distinct nodes, and the unreachable replicas get hints. A strict put, which allows no fallbacks, borrows nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from quorate.dynamo.quorum.put_decision import Need

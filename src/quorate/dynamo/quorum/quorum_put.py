@@ -5,8 +5,6 @@ Nothing is written before that last step, so an earlier failure means "not done"
 replicas during a ring change.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import CallerError, Overloaded, StorageError

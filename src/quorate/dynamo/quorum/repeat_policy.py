@@ -1,8 +1,6 @@
 """Decides whether a forwarded request (`forward`) may be sent again. The risk is that the *target*, the replica that
 received it, has already served it."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorate.base.failure import Failure

@@ -4,8 +4,6 @@ Each peer's time starts when it was asked. Under load, only a sample of the requ
 reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorate.dynamo.parts import Parts

@@ -9,8 +9,6 @@ Bad arguments, overload and too few reachable nodes are detected before any writ
 A partition is *held back* while this node's copy, restored from an old state, may contain deleted values.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.failure import Failure

@@ -10,8 +10,6 @@ Rejected: keeping each key's last synced record for readers. It may lack a write
 acknowledged, so it could not count towards R.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorate.dynamo.parts import Parts

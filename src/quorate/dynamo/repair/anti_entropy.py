@@ -5,8 +5,6 @@ has just connected goes first. If peers were chosen at random, it might wait for
 one exchange in each interval. While many records differ, the next follows immediately.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection
 from typing import Final

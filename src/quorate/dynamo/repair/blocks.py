@@ -7,8 +7,6 @@ So do the records of a bucket with a secondary index, because indexing a whole b
 Invariant: nothing else runs between the look-up and the writes that rely on it, so no client's write is overwritten.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import groupby

@@ -16,8 +16,6 @@ Invariants: memory and the work in one iteration of the event loop are bounded, 
 record holds up no other record, and a failure in one partition no other partition. A later exchange tries them again.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections.abc import Callable, Collection, Container, Sequence

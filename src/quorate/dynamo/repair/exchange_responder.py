@@ -4,8 +4,6 @@ It keeps no state between messages, so a peer that dies or asks twice leaves not
 most one partition. A reply exceeds its limit in bytes (usually `EXCHANGE_BYTES_MAX`) by at most one record.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ A leaf's keys are spread over its partition. So unless the keys that differ are 
 partition is read, in slices. A damaged record is reported and counts as absent, so that the peer sends its copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

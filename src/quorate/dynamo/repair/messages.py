@@ -1,8 +1,6 @@
 """The messages of anti-entropy. Buckets with the same replicas share Merkle trees, and the field `n` identifies such a
 group of buckets (`dynamo.ring.schemes`)."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import Annotated, Final
 

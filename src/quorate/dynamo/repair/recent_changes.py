@@ -5,8 +5,6 @@ replicas read these records, and XOR their digests out of the leaf's hash. If th
 no other key differs. So a short, stale or damaged journal can force a scan, but cannot hide a difference.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

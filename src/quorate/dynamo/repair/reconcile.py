@@ -4,8 +4,6 @@ The asker lists the digests of its records in a range, and the responder compare
 records that the asker lacks, and requests those that it lacks itself. If the digests of a key differ, it does both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorate.base.errors import PeerError

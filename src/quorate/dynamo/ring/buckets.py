@@ -7,8 +7,6 @@ Only what an operator has set is stored (`BucketSettings`). Everything else foll
 default N follows the number of hosts. That N rises automatically as hosts join, but only an operator can lower it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, Literal, get_args
 

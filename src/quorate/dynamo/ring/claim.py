@@ -12,8 +12,6 @@ Every member ends within one token of its fair share, and at most 5% more tokens
 unchanged, so are the owners.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

@@ -12,8 +12,6 @@ crowding, usually where the ring wraps around.
 The layout affects only balance. Preference lists skip repeated hosts whatever the layout is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from quorate.base.members import Member

@@ -1,7 +1,5 @@
 """The ring that this node uses, and what the node does when a peer uses another version of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

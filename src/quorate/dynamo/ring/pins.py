@@ -1,7 +1,5 @@
 """The partitions to which buckets with `placement=together` are pinned. `metadata.placement.pinning` chooses them."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -18,8 +18,6 @@ Lists are built on first use, because a full table for 16,384 partitions and 1,0
 the next anchor, and continues with the anchor's walk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Sequence
 from functools import cache
 

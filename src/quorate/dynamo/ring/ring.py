@@ -5,8 +5,6 @@ A key hashes to one of 16,384 slots, and the slots are divided into Q equal part
 partition's preference list starts at its token and walks clockwise (`preference`).
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -8,8 +8,6 @@ A bucket with `placement=together` is *pinned* to one partition: all its keys ha
 scheme encodes that partition too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 

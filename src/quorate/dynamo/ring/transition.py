@@ -13,8 +13,6 @@ Only one plan runs at a time. `owners` is always the side that is read, and `mem
 `node.admin.plans` moves a ring through the stages.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The rules for a valid ring. The errors are written for the operator who asked for the change."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

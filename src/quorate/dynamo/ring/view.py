@@ -7,8 +7,6 @@ In a steady ring, the replicas that are read are also those that are written. Wh
 two *sides*: its replicas before the change, and its replicas after it. Reads go to one side, and writes go to both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import groupby
 from typing import Any

@@ -19,8 +19,6 @@ Invariants: the list of bootstrapping partitions survives a crash. Keys with a s
 is a new cluster in which all members report that they are empty.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 

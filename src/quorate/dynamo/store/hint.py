@@ -4,8 +4,6 @@ A hint is stored under replica ‖ storage key, so the hints for one replica for
 merged into the same hint, so the hints grow with the data and not with the traffic.
 """
 
-from __future__ import annotations
-
 import msgspec
 import xxhash
 

@@ -1,7 +1,5 @@
 """Stores the hints that this node holds for other replicas, up to a limit in bytes."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence

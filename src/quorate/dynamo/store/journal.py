@@ -11,8 +11,6 @@ journal.
 The alternative, an index of all keys' digests by leaf, would also find old differences, but would double the writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

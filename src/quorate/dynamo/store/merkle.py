@@ -11,8 +11,6 @@ There is one tree for each partition and *scheme*: a group of buckets with the s
 Invariant: a key's leaf depends only on the key and the number of partitions.
 """
 
-from __future__ import annotations
-
 from array import array
 from binascii import crc32
 from collections.abc import Sequence

@@ -10,8 +10,6 @@ Counters advance by `COUNTERS_PER_PUT`. A record's *marker* is the oldest actor 
 repeating a dot (`dynamo.versions.actor`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ A merge loses no sibling and no clock entry, and creates no version. A damaged r
 Every change updates the Merkle trees.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The local storage of a node: its records, their hash trees, and its hints, which all share one commit queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

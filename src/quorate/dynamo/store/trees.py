@@ -12,8 +12,6 @@ buckets change, their records are *moved* between the trees.
 Invariant: a ready tree equals the result of a scan that includes queued writes and excludes damaged records.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from itertools import islice

@@ -23,8 +23,6 @@ Two alternatives would not work. An epoch stored with each key would be lost wit
 order, so there could be no floor.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import StartupError

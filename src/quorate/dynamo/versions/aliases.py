@@ -6,8 +6,6 @@ encoded under an *alias*: an actor of the nonexistent member 0, derived from the
 in the clock, and decoding restores the real actor. New writes never create aliases.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Final
 

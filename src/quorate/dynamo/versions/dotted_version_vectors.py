@@ -14,8 +14,6 @@ for Eventually Consistent Stores", DAIS 2014):
 These functions handle only siblings, not collections. The server wraps them in `values.versions.algebra`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

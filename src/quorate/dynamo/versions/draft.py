@@ -1,7 +1,5 @@
 """What a put wants to write, before `dynamo.store.new_versions` gives it a dot and a time."""
 
-from __future__ import annotations
-
 from quorate.dynamo.versions.record_types import VersionVector
 
 

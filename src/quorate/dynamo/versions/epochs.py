@@ -10,8 +10,6 @@ writes: after a power failure, or if it is an old copy. If the store cannot tell
 stays raised until the peers have confirmed that it is not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

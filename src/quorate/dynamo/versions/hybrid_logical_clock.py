@@ -14,8 +14,6 @@ A put whose context is far in the future is accepted, because refusing it would 
 does not adopt that time, or one machine with a wrong year could set every node's clock for good.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 LOGICAL_BITS: Final = 16

@@ -9,8 +9,6 @@ A `kind` of 1 is a tombstone. Any other holds two counts and a flag:
     EXPIRE k 60                   1                    0                    1
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.versions.record_types import VALUE

@@ -7,8 +7,6 @@ Invariants:
 - The encoding is canonical: equal records have equal bytes, so replicas can compare hashes of the bytes.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 import msgspec

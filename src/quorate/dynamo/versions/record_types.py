@@ -7,8 +7,6 @@ A retried write may be stored several times. These *attempts* share an *operatio
 attempt *ends* the operation: it lists that id, and readers then ignore the other attempts (`values.versions.attempts`).
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -4,8 +4,6 @@ In the paper a value is opaque bytes, so most methods here do nothing. The serve
 which adds collections, the detection of retried writes, and *pages*: parts of a large value stored outside its record.
 """
 
-from __future__ import annotations
-
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.dotted_version_vectors import resolve_last_write_wins, sync
 from quorate.dynamo.versions.record import Record, decode_record

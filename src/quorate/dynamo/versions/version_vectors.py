@@ -11,8 +11,6 @@ Entries are per node, not per client. Per-client vectors must be truncated, whic
 §4.4).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.versions.record import Actor, VersionVector

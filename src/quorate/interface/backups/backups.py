@@ -1,7 +1,5 @@
 """The constants that `quorate backup` and the nodes share."""
 
-from __future__ import annotations
-
 from typing import Final
 
 ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"

@@ -21,8 +21,6 @@ Buckets are judged by their `WriteRule`. A *fragile* bucket, such as one with w=
 must not stop the backups of the other buckets, so a backup that fails only for fragile ones is *usable*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 

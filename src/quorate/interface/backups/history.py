@@ -16,8 +16,6 @@ Only, a node that is receiving hints counts. Its sender deletes a hint after the
 A second is *usable* if it is covered for all but fragile buckets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import pairwise

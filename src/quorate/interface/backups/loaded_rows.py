@@ -4,8 +4,6 @@ Each load has its own actor id in the vector clocks, and derives the counter fro
 a row in a later request replaces an earlier row with the same key, in whatever order they reach a replica.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

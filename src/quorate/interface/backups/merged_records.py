@@ -4,8 +4,6 @@ Stores that were copied at slightly different moments hold different versions of
 the same rules that replicas use. Memory holds only one record of each stream, and the versions of one key.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial, reduce

@@ -4,8 +4,6 @@ The command line sends passwords as hashes, so no node sees a password until its
 the cluster.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The types of the calls' fields. Each is annotated with an `Argument`, which converts it from and to words."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Any, NamedTuple
 

@@ -4,8 +4,6 @@
 is encrypted with the node's public key.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from quorate.base.errors import CallerError

@@ -4,8 +4,6 @@ A bucket's *epoch* is one generation of its contents. A load fills a *staged* ep
 one, and then swaps the two. `force` goes ahead even if unreachable members could acknowledge writes on their own.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, get_args
 
 import msgspec

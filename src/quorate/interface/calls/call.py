@@ -8,8 +8,6 @@ Two releases meet in a rolling upgrade. So a new field of a reply needs a defaul
 too, and is then sent only if it is set: set it only at the feature level that introduces it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any, ClassVar, NamedTuple, Self, cast, get_args, get_type_hints

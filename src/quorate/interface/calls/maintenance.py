@@ -1,7 +1,5 @@
 """The calls that repair and compact one node. While they run, a status is delayed briefly, so a client can poll."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

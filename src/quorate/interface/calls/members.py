@@ -4,8 +4,6 @@ A commit takes the plan's id and the same change, and computes the plan again. S
 they can go to different nodes.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from quorate.base.errors import CallerError

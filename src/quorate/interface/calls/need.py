@@ -1,7 +1,5 @@
 """The rights that commands and routes need. `data.rights` checks them."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

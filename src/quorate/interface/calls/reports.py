@@ -1,7 +1,5 @@
 """The calls that report the state and activity of the cluster."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

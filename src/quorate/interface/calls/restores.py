@@ -4,8 +4,6 @@ or in START to ABORT that of a restore (`metadata.restores`).
 A *time* is the HLC time of a key's last write. COPY and DELETE skip a key that has another one, unless it is `ANY`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from quorate.base.errors import CallerError

@@ -11,8 +11,6 @@
 Flags and keywords come last, in any order.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The interfaces between a node's pub/sub (`node.queries.channels`) and its Redis front end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence, Sized
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """The messages that report changed keys, query another node's Redis clients, and carry pub/sub."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

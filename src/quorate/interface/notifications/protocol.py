@@ -1,7 +1,5 @@
 """The interfaces between a node's notifications and its Redis front end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol
 

@@ -3,8 +3,6 @@ r"""The documents that show a cluster's hot keys, large keys, slow commands and 
 Names and arguments are text, with `\xNN` for bytes that are not UTF-8. Only admins may see these documents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 

@@ -3,8 +3,6 @@
 It counts hosts instead of examining each partition, so "may" means that enough replicas of some key could be away.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 

@@ -1,7 +1,5 @@
 """The requests for the sizes of buckets, and their results."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The replies that describe a bucket: its properties, and its epochs."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict

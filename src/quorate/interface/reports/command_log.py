@@ -3,8 +3,6 @@
 A duration runs from the start of a command to its reply, so it includes the wait for other replicas.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

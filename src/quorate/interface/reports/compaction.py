@@ -13,8 +13,6 @@ A restart keeps only the count of deleted bytes. Two signs find uncounted garbag
 If a compaction frees little after one of these signs, the threshold for the next one rises.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

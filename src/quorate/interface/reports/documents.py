@@ -3,8 +3,6 @@
 A newer node may add fields. Readers must ignore unknown fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cached_property
 from operator import itemgetter

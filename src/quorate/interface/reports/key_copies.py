@@ -5,8 +5,6 @@ form is `n1:2`, the second put of the key that n1 has coordinated. If a node app
 (`dynamo.versions.actor`), the later ones are `n1'`, `n1''` and so on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

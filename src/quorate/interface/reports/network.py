@@ -11,8 +11,6 @@
 | `silent` | None. From one side, a dead host and a partition look the same, and the text says so. |
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 

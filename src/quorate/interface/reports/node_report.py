@@ -4,8 +4,6 @@ Nearly every field has a default, because a node that does not answer has only `
 releases report less. A field that is `UNSET` is left out of the JSON.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from msgspec import UNSET, Struct, UnsetType, field

@@ -1,7 +1,5 @@
 """The base of every reply to an operator's call, and the conversions between replies and JSON."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any, Self, cast, get_args, get_origin
 

@@ -1,7 +1,5 @@
 """Describes unfinished restores (`metadata.restores`), for `quorate status`, the dashboard and errors."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorate.base.keyspace import ALL_BUCKETS

@@ -4,8 +4,6 @@ A worker sends a `HostAsk`. The supervisor passes it to all workers, collects th
 `HostReport` (`server.host.ledger`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The documents that show who uses what: the sizes and traffic of buckets, and the traffic of users."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

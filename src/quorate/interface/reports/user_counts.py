@@ -5,8 +5,6 @@ The gaps then grow with the count: after 3,200 commands, a sample stands for abo
 a repeating pattern of commands might never be sampled.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SAMPLED_BUCKETS_MAX: Final = 256

@@ -5,8 +5,6 @@ older ring, the acceptor refuses it and sends the newer ring. So a node stores o
 many rings there have been. A repeated request gets the same answer.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError

@@ -9,8 +9,6 @@ Two different rings with the same position are a *fork*. The node keeps its own,
 (`node.admin.forks`). Choosing one by digest would silently undo a decision on which acknowledged writes may depend.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from functools import lru_cache

@@ -7,8 +7,6 @@ The newest ring and the votes on its successor are saved as one value, so a cras
 is never replaced by an older one. While the ring stays the same, the promised ballot never decreases.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 import msgspec

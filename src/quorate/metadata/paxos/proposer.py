@@ -11,8 +11,6 @@ Refusals end an attempt only when a majority has become impossible. If one refus
 crashed proposer would waste a whole attempt. Lost messages are not resent; the caller starts a new attempt instead.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

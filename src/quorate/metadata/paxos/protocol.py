@@ -18,8 +18,6 @@ The exception is `quorate force`, with which an operator replaces a lost majorit
 outranks the version.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated, Final
 

@@ -27,8 +27,6 @@ If too few voters remember their votes, only `quorate force` helps. A round in w
 recorded, because it lets the asker vote after the force (`voting_rights`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.members import Votes

@@ -27,8 +27,6 @@ The second case also applies to a member that stays LOST because too few others 
 begun by a force is stuck, the operator can unblock it by forcing once more.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.metadata.paxos.ledger import LedgerState, Memory

@@ -14,8 +14,6 @@ two requests share a batch. Aligned, they form 16 large groups, and 32 small one
 More tokens may move than with `claim`, but hardly more data: within a lane, the same workers stay the replicas.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -7,8 +7,6 @@ An item moves, or swaps with another, only if that clearly lowers the sum. So a 
 sizes have changed a little. The result is a local optimum, since finding the best one is bin packing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Mapping, Sequence
 from itertools import combinations

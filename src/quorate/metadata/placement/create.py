@@ -3,8 +3,6 @@
 Every later ring is derived from its predecessor. The cluster's id and its number of partitions never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from quorate.base.members import Member

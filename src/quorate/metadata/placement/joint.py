@@ -18,8 +18,6 @@ the first in the ring's order that stores it. Regions that do not decide a `conf
 copies* of it. These belong to no side: they store records and bootstrap, but are never read or counted.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property

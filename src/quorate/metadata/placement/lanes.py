@@ -10,8 +10,6 @@ gives only a piece to the new one, and the next host with that shape takes the s
 The ring does not store lanes. They are read from its owners.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import accumulate, groupby, pairwise

@@ -12,8 +12,6 @@ nodes must choose alike, or they would take the lead from each other forever: a 
 Safety never depends on the choice.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Adds up the sizes of the buckets that are kept together, and says what to spread if they are too large."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -9,8 +9,6 @@ replica each of 12 empty databases, or of three among four full ones. Among equa
 is usually the busiest.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -14,8 +14,6 @@ A *side* is the ring before or after a change (a *plan*). Each side orders its r
 different first regions.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from itertools import zip_longest

@@ -8,8 +8,6 @@ Nodes can be one version apart. That is why two stages write to both sides: with
 miss a write to the old side. Changes that affect no preference list, such as a new address, need no stages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace

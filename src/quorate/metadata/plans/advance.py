@@ -56,8 +56,6 @@ The proof also requires that a node with a wiped disk learns the newest ring bef
 only by a plan, and that hints for a leaving member are delivered to the new replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal
 

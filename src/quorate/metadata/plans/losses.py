@@ -1,7 +1,5 @@
 """Works out which buckets lose data when an operator declares members permanently lost (`force` or `--stopped`)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Final, Literal

@@ -14,8 +14,6 @@ A plan can affect several members, so that a host joins or leaves with all its w
 once.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,8 +1,6 @@
 """Checks and describes the effect of a ring change on regions: which regions join or leave, and which buckets would no
 longer be stored in any."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from quorate.base.errors import CallerError

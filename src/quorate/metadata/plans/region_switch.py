@@ -6,8 +6,6 @@ waits for a majority there. In READ_NEW, the old groups hand over their last ent
 as non-voting copies.
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import CallerError
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata

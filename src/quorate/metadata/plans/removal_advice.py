@@ -7,8 +7,6 @@
 - Lowering n does not help, because that change waits for the lost member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from quorate.base.members import Member

@@ -4,8 +4,6 @@ If some partition has W replicas with the same `host` label, a write may exist o
 exceeds the number of members are reported too, because they refuse all requests.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

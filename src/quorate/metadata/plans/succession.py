@@ -10,8 +10,6 @@ A change that may move data needs a *plan*, which passes through several stages 
 Empty buckets pass through the stages too, because a write to them may be in flight. That takes only a few round trips.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Pairs each operator's call (`interface.calls`) with the component that carries it out."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any

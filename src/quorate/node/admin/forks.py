@@ -13,8 +13,6 @@ If the two rings have different voters, each group would keep deciding for itsel
 fork.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Final

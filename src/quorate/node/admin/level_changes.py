@@ -5,8 +5,6 @@ longer runs. The level is then decided by Paxos, like any change of the ring. Th
 since the members were asked.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import CallerError

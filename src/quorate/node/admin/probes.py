@@ -1,7 +1,5 @@
 """The port for what only the process around a node can find out. The server and the simulator each supply one."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 

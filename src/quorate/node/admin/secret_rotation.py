@@ -11,8 +11,6 @@ removed node never gets the new secrets, and may still have data to hand over. S
 unless the operator overrides it, and the old pair never expires automatically.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Assembles the components that manage the cluster's membership, and notifies each of them of every new ring."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ The reply is sent when all reachable members use the new ring, so a deleted user
 member that is cut off learns of the change when it reconnects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace

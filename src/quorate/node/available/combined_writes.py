@@ -16,8 +16,6 @@ Invariants:
 Rejected: `node.common.parts.key_queues`. Behind one silent replica, its requests would time out without trying another.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -13,8 +13,6 @@ Invariants:
 - A forwarded put is repeated at another replica only after those before it have succeeded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

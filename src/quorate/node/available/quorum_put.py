@@ -1,7 +1,5 @@
 """The sloppy quorum that the plain and the merging path share."""
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from quorate.base.failure import Failure

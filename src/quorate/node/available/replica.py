@@ -4,8 +4,6 @@ A *register* is a key of a `conflicts=none` bucket, which is written through con
 outside its record, in *pages*.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

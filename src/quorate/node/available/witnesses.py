@@ -3,8 +3,6 @@
 If only fallbacks stored such a write, the old value could reappear when the replicas return (`values.crdt.removals`).
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import StorageError
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.common.context import NodeContext

@@ -1,7 +1,5 @@
 """The base class of a node's components. Each component does one job outside the fast path of gets and puts."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

@@ -7,8 +7,6 @@ is *backdated* to just after the deleted version, and those writes win even unde
 A change of a string's TTL creates no version. The caller must rule out one on another replica, if that matters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The shared parts of a node. Each subfolder of `node/` reaches the rest of the node through them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

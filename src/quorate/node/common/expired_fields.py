@@ -1,7 +1,5 @@
 """Removes the expired fields of hashes that no client reads or writes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import cast
 

@@ -7,8 +7,6 @@ A copy answers even while its node has no vote, as after a reboot during a cut. 
 node's last resort, and cannot report "not found". If no copy answers, the get goes to the deciding region.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -10,8 +10,6 @@ it.
 Locks live only in memory. Losing one can cause a retry, but never a wrong result.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

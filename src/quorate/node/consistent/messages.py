@@ -1,7 +1,5 @@
 """The messages that renew the ring (`votes`), watch and read `conflicts=none` keys, and pause leaders."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """Builds the next value to propose for a `conflicts=none` key: runs the requests, and encodes the record."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Assembles what `conflicts=none` buckets need beside their request path."""
 
-from __future__ import annotations
-
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.consistent.groups.path import GroupPath

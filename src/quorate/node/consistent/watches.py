@@ -15,8 +15,6 @@ nodes announce to all members. The leader cannot simply delay the push's reply, 
 locks that the pop needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice

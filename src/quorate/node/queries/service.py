@@ -1,7 +1,5 @@
 """Assembles the components that find keys and report their changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base.errors import StorageError

@@ -5,8 +5,6 @@ groups, in replies that are stored for retries, in hints, in the pages of a larg
 deleted bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

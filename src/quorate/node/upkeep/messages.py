@@ -1,7 +1,5 @@
 """The messages with which a compaction has the stored replies to other members' writes erased (`stored_replies`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta

@@ -13,8 +13,6 @@ which marks them for removal, and waits for `PAGES_KEPT_MS`. Then it stores the 
 use at any time during the wait, and removes the sealed entries.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -6,8 +6,6 @@ record to the tombstone sweep, which thereby finds the tombstones and TTLs that 
 A bucket that becomes last-write-wins is scrubbed and swept immediately, which drops its extra siblings.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Assembles a node's background jobs. Each registers its own task and messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -11,8 +11,6 @@ They are in two places, both in `conflicts=none` buckets:
 Each replica scans its own store, and waits until its own copies have lost the replies that it has found.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from itertools import batched

@@ -4,8 +4,6 @@ If batches are lost, the changes up to the next run are discarded. No restore co
 run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ in tails, and the replicas may have applied different parts of a transaction. `u
 takeover would do: of each group's tails, the one with the highest last ballot has every decided entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Protocol
 

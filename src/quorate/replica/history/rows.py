@@ -4,8 +4,6 @@ Rows that begin with the byte 255 are part of backups and of the history. So a s
 second describes itself, as a part of a backup must.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

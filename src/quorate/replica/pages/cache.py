@@ -1,7 +1,5 @@
 """Caches pages by their ids. An id is a hash of the page, so an entry is never outdated."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final

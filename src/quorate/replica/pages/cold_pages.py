@@ -5,8 +5,6 @@ counts as missing: the operation raises `PagesMissing`, waits in `warms`, and ru
 collection's members that it touches, the pages of those members are prefetched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,8 +1,6 @@
 """Computes a replica's reply to a put that conflicts with a large collection. The scan runs in short steps
 (`values.collections.conflicts`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ Both trees are walked from the top, and equal subtrees are skipped, so the cost 
 and merges may lie between the versions. The patches have the form of log entries (`values.pages.page_log`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 

@@ -3,8 +3,6 @@
 A *holder* is a number under which unfinished work, such as a merge in many steps, protects its trees.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

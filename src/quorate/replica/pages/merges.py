@@ -4,8 +4,6 @@
 merge computed in steps (`prepare_merge`). `synced` then builds on that result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import islice

@@ -1,7 +1,5 @@
 """The messages that move pages between nodes. A large collection is stored outside its record, as a tree of pages."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

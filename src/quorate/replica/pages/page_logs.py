@@ -4,8 +4,6 @@
 pages that are still in use (`needed`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from functools import partial

@@ -4,8 +4,6 @@ It works in short steps, and caches each key's latest selections. No record refe
 `node.upkeep.page_collector` removes them once they are unused.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final

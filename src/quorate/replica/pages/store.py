@@ -6,8 +6,6 @@ The latest pages of a busy key are only in its log (`page_logs`), but count as s
 - `node.upkeep.page_collector` removes a page only if nothing has used it for `PAGES_KEPT_MS`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

@@ -1,8 +1,6 @@
 """Says whether this node may vote on `conflicts=none` keys. `node.consistent.votes` explains why it may have to
 abstain, and runs the recovery that changes this state."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN

@@ -1,8 +1,6 @@
 """A stored note that this node has lost its disk, and must not vote on some `conflicts=none` keys
 (`node.consistent.transactions.emptied_check`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

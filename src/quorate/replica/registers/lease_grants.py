@@ -6,8 +6,6 @@ keys that move: their former group must elect a leader before their new group se
 Grants are not stored. After a start, a voter assumes that it has just granted a lease to an unknown leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

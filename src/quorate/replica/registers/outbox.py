@@ -1,7 +1,5 @@
 """Lists the entries of a tail that have something to publish (`node.consistent.groups.publications`)."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from operator import attrgetter
 from typing import Final

@@ -4,8 +4,6 @@ Only the message changes: every voter stores whole records. A follower applies t
 key, and a digest proves that the result is the leader's. Otherwise it refuses the message, and gets the entries whole.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import astuple, replace

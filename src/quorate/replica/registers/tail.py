@@ -10,8 +10,6 @@ Entries up to the *floor* are dropped, and those up to `applied` are in this vot
 be applied: they are decided, and a majority has synced the ones that need it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import Final

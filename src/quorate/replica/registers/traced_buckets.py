@@ -5,8 +5,6 @@ A bucket's note is written in the same batch as its first record with a trace. I
 dropped (`metadata.bucket_epochs`). So it outlives tombstones, and `quorate force` needs no scan.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

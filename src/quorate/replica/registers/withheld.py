@@ -6,8 +6,6 @@ other lost nodes have the remaining keys or the cluster has overwritten them. So
 key of a bucket that may have had transactions, unless it runs with `--accept-partial-transactions`.
 """
 
-from __future__ import annotations
-
 from quorate.base.keyspace import bucket_name, bucket_of_storage_key
 from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.transition import Stage

@@ -13,8 +13,6 @@ Two alternatives are worse. An unbounded list would have to be stored and sent b
 make every network partition fail the puts in flight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import filterfalse
 from typing import Final

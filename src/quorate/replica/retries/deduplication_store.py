@@ -5,8 +5,6 @@ It also lists the keys with *in-doubt attempts*: retries whose write may have be
 space, written in the same batch as their record.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import partial

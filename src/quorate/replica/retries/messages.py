@@ -1,7 +1,5 @@
 """The messages that ask whether a retried write has already been replaced (`replica.retries.deduplication`)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

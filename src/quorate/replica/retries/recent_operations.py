@@ -14,8 +14,6 @@ they cover, which only makes "unknown" more likely.
 The ids and their times are not stored in the records, because that would enlarge every put of the Python client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Any, Final

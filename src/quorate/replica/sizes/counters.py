@@ -14,8 +14,6 @@ Invariants: the tallies of a counted partition equal a scan that includes queued
 All records of a bucket in a partition are in the same tally.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A busy cache stores many tombstones for each live key, in between the live ones.
 partition once, and from then on writes keep its list complete. A list may also name keys that have expired since.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import MIB

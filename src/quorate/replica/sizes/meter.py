@@ -8,8 +8,6 @@ A collection has no sibling, and its elements are in the last list. A `conflicts
 For rare forms, each function falls back on decoding, or gives an answer that makes its caller decode.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

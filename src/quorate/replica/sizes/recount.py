@@ -1,7 +1,5 @@
 """Fills the size counters from the records, in the background: after an upgrade, a restore or damage."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

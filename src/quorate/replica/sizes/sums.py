@@ -1,7 +1,5 @@
 """Adds up a node's tallies over its partitions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.databases import FUNCTIONS_BUCKET, NUMBER_BY_BUCKET

@@ -1,7 +1,5 @@
 """The counters of one bucket in one partition."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.replica.sizes.meter import DELETED, NEVER

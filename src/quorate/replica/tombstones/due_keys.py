@@ -7,8 +7,6 @@ A write makes its key due in the same batch, unless the write stores one plain v
 exact. A needless row only costs a read, and the scrub (a slow scan of all records) adds any row that is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -9,8 +9,6 @@ Times are rounded, so that a key whose TTL is renewed with every request has few
 coarsely: a TTL of a day may be examined after 21 hours, which sets a more exact timer for the remaining three.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 from zlib import crc32

@@ -1,7 +1,5 @@
 """The messages with which members agree to remove tombstones. A *stamp* numbers each removal (`stamps`)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

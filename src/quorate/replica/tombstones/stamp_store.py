@@ -4,8 +4,6 @@ Each partition has one document in the META space, written in the same batch as 
 absent, which at worst causes an unnecessary comparison of that partition.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -17,8 +17,6 @@ outdated one.
 Invariant: a store confirms stamps only in ascending order, so `confirmed` covers every collection up to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ The library fetches and renews credentials. Without a complete source of them, i
 address, even outside that cloud. So that needs an explicit variable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

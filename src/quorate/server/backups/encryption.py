@@ -9,8 +9,6 @@ Rejected: giving nodes only a public key. They could not compare their files wit
 that key could forge a backup.
 """
 
-from __future__ import annotations
-
 import hmac
 import importlib.util
 from collections.abc import Iterable, Iterator

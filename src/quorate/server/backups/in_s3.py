@@ -11,8 +11,6 @@ deleted while they are needed:
 - While a node is a member, only that node deletes its files, and never while it is writing a part.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

@@ -1,7 +1,5 @@
 """Copies a backup to a temporary folder, if RocksDB cannot open it where it is: in object storage, or encrypted."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The endpoint and credentials are named by this process's environment. They are n
 appear in an error. All calls block, transfer in pieces of bounded size, and retry for a bounded time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import html
 import inspect

@@ -14,8 +14,6 @@ interrupted, and counts as missing. Backups share files through hard links, so n
 An encrypted backup has the same layout (`sealed_parts`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import os

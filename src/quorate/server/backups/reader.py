@@ -9,8 +9,6 @@ An intent, the pending write of a transaction, is resolved from the record of th
 correct because transactions pause while the nodes copy their stores.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Decides which backups `--keep` removes, and carries on if some cannot be removed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple

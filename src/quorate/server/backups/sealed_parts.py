@@ -8,8 +8,6 @@ A restore trusts only the decrypted description. That names its backup and node,
 file, so no part or file can replace another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

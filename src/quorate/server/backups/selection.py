@@ -1,7 +1,5 @@
 """The part of a backup that a restore needs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Judges a backup, or a second of a history, for each bucket. This needs the key of an encrypted one."""
 
-from __future__ import annotations
-
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.backups.coverage import buckets_text, buckets_with, rules_by_bucket
 from quorate.server.backups.parts import Backup

@@ -7,8 +7,6 @@ rolled-back store reuses names. Backups with different keys share nothing.
 The work runs in a low-priority thread at a limited rate, and stops before the disk is too full for the node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -5,8 +5,6 @@ cores none would end in time. So a round has only the addresses on which progres
 A node that answers slowly is asked less often, which lets an overloaded one catch up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil, inf
 from typing import Final

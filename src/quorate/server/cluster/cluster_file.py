@@ -12,8 +12,6 @@ encoding one again could change its digest (`metadata.paxos.protocol`). All node
 identically.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

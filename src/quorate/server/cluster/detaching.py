@@ -8,8 +8,6 @@ An interrupted run can be repeated, because the identity is written last. The en
 store that may have lost writes stays marked as such (`adapters.storage.shutdown_marker`).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from contextlib import ExitStack, closing

@@ -8,8 +8,6 @@ the right secret. So until the secret is first rotated, a node that starts with 
 did in format 1.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import shutil

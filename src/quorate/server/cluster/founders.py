@@ -28,8 +28,6 @@ The nodes that are present do not elect a founder. If they did, a subset of the 
 could found a second cluster.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import NamedTuple
 

@@ -16,8 +16,6 @@ The command line cannot override the directory, or a node started on another's d
 is missing.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -15,8 +15,6 @@ Joining needs an operator because it moves data, and one plan for several nodes 
 connections because members may not be able to reach it yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

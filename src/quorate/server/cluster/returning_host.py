@@ -9,8 +9,6 @@
 A host cannot ask before it starts its workers, because the cluster may be unreachable, or not exist yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path

@@ -9,8 +9,6 @@ A node uses the configured `secret` only to found or join a cluster. An outdated
 explains what to change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

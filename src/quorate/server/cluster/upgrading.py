@@ -13,8 +13,6 @@ finds one of them running keeps its directory as it is, and can be started with 
 Each step can be repeated. Until the last one, every start begins again with the first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

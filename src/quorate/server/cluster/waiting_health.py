@@ -4,8 +4,6 @@ Otherwise Kubernetes would restart it again and again, and an operator could not
 hangs. All other requests get the same 503 as /readyz, because a 404 would wrongly claim that a key is missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager

@@ -18,8 +18,6 @@ Invariants:
 - The lock is an `flock`, so it ends with the process. The process id in the file is only for error messages.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -7,8 +7,6 @@ The emptied spare gets a new id, and the members can no longer count its attempt
 a faulty spare would keep the cluster from using another.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from contextlib import closing, suppress

@@ -4,8 +4,6 @@ After a crash, a reader finds the complete old document or the complete new one.
 detects damage and accidental edits.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 from collections.abc import Iterator, Mapping

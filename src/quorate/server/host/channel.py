@@ -3,8 +3,6 @@
 The events on a worker's stdout cannot serve here: they are dropped when the pipe is full, and one scrape fills it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import cast

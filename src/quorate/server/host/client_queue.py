@@ -3,8 +3,6 @@
 Each descriptor travels with one byte, which names the port. The socket's buffer bounds the queue.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from typing import Final

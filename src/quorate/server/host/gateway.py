@@ -12,8 +12,6 @@ Connections to the shared ports' admin ports have a queue of their own to each w
 connections of one that stops. Here those go to another worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable, Mapping

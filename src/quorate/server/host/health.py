@@ -7,8 +7,6 @@ single crash: a load balancer would otherwise disconnect the clients of all othe
 makes it unready: the others share that disk, and notice nothing while they are idle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

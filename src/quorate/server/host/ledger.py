@@ -4,8 +4,6 @@ Workers could add up each other's counters. But the sum would drop when one rest
 remains for new work. The supervisor outlives them, so it adds each worker's increments instead.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Callable

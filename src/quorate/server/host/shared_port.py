@@ -1,7 +1,5 @@
 """One of a host's shared ports, on which the supervisor accepts connections for its workers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """A worker's side of its host: sends heartbeats, and serves the connections that the supervisor has accepted."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

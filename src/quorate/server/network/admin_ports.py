@@ -7,8 +7,6 @@ Its number follows from the main port's (`admin_address`), so the command line c
 offset would take ports that neighbouring nodes need. An admin port that is in use is left out, and the node starts.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack

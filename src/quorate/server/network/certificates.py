@@ -4,8 +4,6 @@ Files are checked before they are used. If new files are unusable, the node logs
 certificate. Open connections always keep theirs.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Binding happens first, so that a port in use refuses a start before it has changed anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

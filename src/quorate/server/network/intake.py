@@ -3,8 +3,6 @@
 The event loop's own server cannot be paced, and takes only one connection in each iteration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Connects client logins to the node: the thread that hashes passwords, and the users in the ring."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

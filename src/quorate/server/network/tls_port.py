@@ -9,8 +9,6 @@ A connection has `CLIENT_HANDSHAKE_TIMEOUT_MS` to finish its handshake. If too m
 for TLS would not work, because cluster clients learn only one address for each node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

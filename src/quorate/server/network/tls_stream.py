@@ -8,8 +8,6 @@ All input is decrypted when it arrives, and all output is encrypted when it is w
 buffers, and its flow control serves for both layers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ compactions lag.
 The event loop and the thread share only attributes that one side assigns and the other reads, so neither takes a lock.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

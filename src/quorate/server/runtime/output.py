@@ -8,8 +8,6 @@ with time, level, node and message. With `--log-format json` they are JSON lines
 is one.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Waits for the peers at startup, before the node serves clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Final

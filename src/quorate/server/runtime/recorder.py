@@ -1,7 +1,5 @@
 """Measures the lag of the event loop, and keeps a node's last hour of figures and log lines for the dashboard."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque

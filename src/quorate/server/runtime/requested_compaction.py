@@ -4,8 +4,6 @@ So it first removes the other copies of such values (`node.upkeep.erasure`), and
 are gone. If either fails, the store is still compacted, and the result is *incomplete*.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ parent.
 SIGHUP stops the node if its terminal was closed. Otherwise it reloads the configuration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ It uses the pipes to the supervisor: the node sends an event on stdout, and read
 restore its peer connections arrive the same way. The number of pending requests and their waiting time are bounded.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Selects the settings that must be equal on all hosts, because a client may reach any of them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.metadata.client_settings import ClientSettings

@@ -10,8 +10,6 @@ No other address counts as safe. A name or a wildcard can lead to a public inter
 addresses to private ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from quorate.base.errors import StartupError

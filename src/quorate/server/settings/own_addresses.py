@@ -12,8 +12,6 @@ The standard library cannot list a machine's interfaces. Trying to bind the addr
 with `net.ipv4.ip_nonlocal_bind` can bind any address.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 

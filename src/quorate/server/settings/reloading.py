@@ -7,8 +7,6 @@ Changing a member's host, zone or weight moves data, so the node leaves that to 
 The node logs the command to run, on a reload and at every start.
 """
 
-from __future__ import annotations
-
 import logging
 import shlex
 from collections.abc import Callable, Mapping

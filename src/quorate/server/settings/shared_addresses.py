@@ -4,8 +4,6 @@ A node without workers listens there too, so one load balancer's configuration f
 imply shared ones: next to any other port, another node of this machine may listen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

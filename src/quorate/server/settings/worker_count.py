@@ -1,7 +1,5 @@
 """Decides how many workers a host runs, and what `workers = "auto"` means on this machine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -7,8 +7,6 @@ replica sends the roots of those trees instead. The coordinator stores those tre
 the put has reset (`reset_trees`).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

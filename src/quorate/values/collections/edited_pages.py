@@ -4,8 +4,6 @@ Each write of pages copies and hashes all pages from a leaf to the root, however
 (`open_value`) collects its edits here, and writes them together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorate.base.limits import BYTES_PAGED_MAX, MEMBERS_PAGED_MAX

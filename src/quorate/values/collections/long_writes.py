@@ -5,8 +5,6 @@ so they form one write. Readers see nothing until the request itself runs and st
 (`IncrementalWrite`).
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Generator, Iterator
 from functools import partial

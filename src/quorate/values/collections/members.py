@@ -4,8 +4,6 @@ Each name begins with a byte that gives the collection's type. An *element* is o
 concurrent writes a member may have several.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from operator import attrgetter

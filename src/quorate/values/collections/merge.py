@@ -4,8 +4,6 @@ A merge of very different copies takes many steps, during which both may change.
 changes: it starts from the first one's result (`Merge`), and looks only at the members that have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain, islice
 from typing import Final, NamedTuple

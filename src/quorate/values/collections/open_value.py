@@ -8,8 +8,6 @@ property test compares them. That code also takes what is rare here: long writes
 and records with expired or hidden values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -7,8 +7,6 @@ put then runs on a small *partial record*. It holds those shards, and a few *pla
 members that stay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from quorate.dynamo.versions.actor import ACTOR_MAX

@@ -17,8 +17,6 @@ Rejected: having readers look up the resets (ranks and scores would need a scan 
 them to the record (their number is unbounded); storing a reset in each member's row (DEL would rewrite every page).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -3,8 +3,6 @@
 A large set is stored in pages, in both orders (`values.pages`). A small one is sorted by score when it is read.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple

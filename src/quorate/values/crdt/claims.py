@@ -17,8 +17,6 @@ coordinator, and two take turns (`node.available.leases.contested_keys`).
 Rejected: a lease for every claim, which makes an increment cost 1.5 times as much.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tests the conditions of a change, and the guard of a request (`values.elements.changes`)."""
 
-from __future__ import annotations
-
 from quorate.base.errors import WrongType
 from quorate.base.failure import Code, CodedError
 from quorate.dynamo.requests import Outcome

@@ -1,7 +1,5 @@
 """Writes that add to a number, a score or a HyperLogLog. An actor changes only its *shard* (`values.crdt.sums`)."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from math import isinf, isnan
 from typing import Final

@@ -7,8 +7,6 @@ digest proves that its result equals the coordinator's.
 The diff need not be minimal: finding the shortest one would take longer than sending the whole record.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import PeerError

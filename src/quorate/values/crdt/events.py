@@ -10,8 +10,6 @@ A *shard* is one actor's part of a counter, and an *observed reset* records how 
 `ended` list holds the ids of replaced puts, so that readers ignore late retries of them (`values.versions.attempts`).
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Final
 

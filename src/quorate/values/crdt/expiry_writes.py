@@ -1,7 +1,5 @@
 """Writes that set or keep a key's TTL."""
 
-from __future__ import annotations
-
 from quorate.dynamo.requests import Outcome
 from quorate.storage.element_types import ElementValue
 from quorate.values.crdt.edit_buffer import EditBuffer

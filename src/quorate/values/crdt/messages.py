@@ -1,7 +1,5 @@
 """The messages for writes of counters and collections."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta

@@ -28,8 +28,6 @@ Special cases:
   outcome is then unknown, because applying the requests again could count them twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Writes that remove an element, or only those of its versions that a client has read."""
 
-from __future__ import annotations
-
 from quorate.base.failure import Code, CodedError
 from quorate.base.numbers import amount_of, number_of, total
 from quorate.dynamo.requests import Outcome

@@ -16,8 +16,6 @@ A removal of members, or a collection's new TTL, needs no replica if the reachab
 Rejected: deleting by timestamp when the replicas return, because a fast clock could then remove later writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

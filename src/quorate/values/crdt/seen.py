@@ -1,7 +1,5 @@
 """Encodes the versions of a string, field or member that a client has read, so `REMOVE_SEEN` removes only those."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -16,8 +16,6 @@ register.
 The encoding is the registers, `_HEADER_STRUCT`, and for each event an `_EVENT_STRUCT` followed by its additions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from operator import attrgetter

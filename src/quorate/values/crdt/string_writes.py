@@ -1,7 +1,5 @@
 """Writes that replace or edit a string: GETSET, GETDEL, APPEND and SETRANGE."""
 
-from __future__ import annotations
-
 from quorate.base.failure import Code, CodedError
 from quorate.base.numbers import number_of
 from quorate.base.reply_codes import describe_large_value

@@ -32,8 +32,6 @@ the bucket becomes always writable, nothing shows how much of such a sum an earl
 incremented again, and a context that lacks it is refused. The same holds for sums that were written at feature level 1.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from operator import attrgetter

@@ -4,8 +4,6 @@
 one actor's part of a counter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec.structs import replace

@@ -19,8 +19,6 @@ rejected: reserving the data before its removal, which would double the cost of 
 node is away.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Annotated, Final
 

@@ -6,8 +6,6 @@ A *shard* is one actor's part of a counter, and an *observed reset* records how 
 (`values.expiry`).
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Final, cast
 

@@ -5,8 +5,6 @@ An *outcome* is an operation's result. See also `values.crdt.writes`. A *move* i
 always-writable keys, which only nodes of 0.17.0 still send.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import isnan
 from types import NoneType

@@ -14,8 +14,6 @@ Readers see one type for each key. If two types were written concurrently, they 
 type stays hidden until the visible members are removed, or a write of the whole key replaces both.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The content types of whole collections (`data.typed.typed_values`)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.values.elements.elements import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM

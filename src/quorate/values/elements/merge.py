@@ -7,8 +7,6 @@ One event can write many elements, and later writes can replace only some of the
 share an actor, because clients get no contexts for single elements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

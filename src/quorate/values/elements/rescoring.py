@@ -1,7 +1,5 @@
 """Encodes and applies the value of a `RESCORE` change, which computes a member's new score from its current one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import isnan
 from struct import Struct

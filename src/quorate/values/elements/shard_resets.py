@@ -9,8 +9,6 @@ A shard keeps its dot when it gains a reset, so two copies with the same dot can
 merge of the copies keeps the resets of both.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.numbers import amount_of, total

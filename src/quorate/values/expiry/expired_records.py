@@ -1,7 +1,5 @@
 """What a node must know about a record to delete it once it has expired (`node.upkeep.tombstones.expired_values`)."""
 
-from __future__ import annotations
-
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.draft import Draft
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS

@@ -8,8 +8,6 @@ A large hash has a second tree, which lists the fields with a TTL by expiry. `Pa
 followed by a `_TTL_SUMMARY`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 from operator import attrgetter

@@ -1,8 +1,6 @@
 """Finds the TTL that an edit, such as APPEND, SET with KEEPTTL or a put with a context, inherits from the value it
 replaces (`values.versions.expiry_origins`)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from quorate.dynamo.versions.dotted_version_vectors import has_seen

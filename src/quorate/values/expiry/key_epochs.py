@@ -17,8 +17,6 @@ elements with intervals of length zero.
 Strings without elements have no epochs: each sibling expires on its own.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Final
 

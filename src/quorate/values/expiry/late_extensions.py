@@ -8,8 +8,6 @@ A *key epoch* is one life of a key, from creation to expiry. A *boundary* is a m
 epochs (`key_epochs`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from itertools import pairwise
 from typing import Final

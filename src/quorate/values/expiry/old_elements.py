@@ -4,8 +4,6 @@ expiry, and there are no key epochs.
 Such records keep their bytes until a client writes the key, because replicas compare them by digest.
 """
 
-from __future__ import annotations
-
 from quorate.dynamo.versions.record_types import Sibling
 from quorate.storage.element_types import Elements
 from quorate.values.elements.elements import COUNTER, EXPIRY, elements_of

@@ -3,8 +3,6 @@
 Each change raises `Sibling.kind`, so a merge of two copies of the sibling keeps the later change.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.limits import (

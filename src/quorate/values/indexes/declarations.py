@@ -5,8 +5,6 @@ writing, and old keys kept for a rollback (`metadata.bucket_epochs`). So finishi
 needs no new scan.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, Literal

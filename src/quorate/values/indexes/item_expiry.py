@@ -1,7 +1,5 @@
 """Which values of a DynamoDB table's TTL attribute make an item expire."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.keyspace import prefix_end

@@ -6,8 +6,6 @@ compare as DynamoDB compares values: strings by UTF-8, binaries as unsigned byte
 This is a stored format.
 """
 
-from __future__ import annotations
-
 from binascii import a2b_base64
 from collections.abc import Iterable, Mapping
 from decimal import Decimal

@@ -6,8 +6,6 @@ postcodes from 1 to 3 is right as text. So if text and numbers would give differ
 means.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ open transaction ends. A query then reads the key, and uses only the terms that 
 Each scalar element of a JSON array gets a term. DynamoDB's key attributes and the fields of hashes are scalars.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from enum import Enum, auto

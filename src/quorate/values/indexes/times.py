@@ -3,8 +3,6 @@
 `datetime.fromisoformat` is not used: what it accepts depends on the version of Python, and replicas must agree.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import datetime, timedelta
 from typing import Final

@@ -7,8 +7,6 @@ the key's clock covers its last write. So a record never holds two different dot
 A transaction must not contain an adoption, because nothing would keep or replicate its pages before the commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

@@ -1,8 +1,6 @@
 """An *incremental write* changes very many members of a collection, so it is precomputed in steps
 (`values.collections.long_writes`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorate.base.errors import CallerError

@@ -8,8 +8,6 @@ record that keeps trees of removed counters (`values.collections.reset_trees`) i
 or a tombstone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import groupby
 from operator import attrgetter

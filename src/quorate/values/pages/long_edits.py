@@ -1,7 +1,5 @@
 """Changes many members of a large collection's tree of pages in steps, between which the node serves other requests."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator
 from itertools import groupby, islice

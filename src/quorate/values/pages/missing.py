@@ -1,8 +1,6 @@
 """Errors after which an operation on pages can be retried. They have their own module because a compiled module cannot
 define these exception classes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -8,8 +8,6 @@ An entry is the number of its pages (1 byte), their ids, and a MessagePack list 
 patch applies, its *base*, is stored or is in an earlier entry. Each page that is built is checked against its id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ A page is an immutable list of rows, sorted by key. Its id is its level and a ha
 checksum, and a copy from any node or cache is as good as any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Final

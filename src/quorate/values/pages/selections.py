@@ -5,8 +5,6 @@ Finding them can take a pass over the whole collection. So a node does that in s
 while the request waits. Later requests reuse the result, and look only at the members that have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ touched. Noms and Dolt call this a prolly tree.
 Every function may raise `PagesMissing`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from operator import itemgetter

@@ -14,8 +14,6 @@ Backdating the conditional write by a fixed amount would not work. It could stil
 clock, and it would lose to a delete that another region had acknowledged earlier.
 """
 
-from __future__ import annotations
-
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Record
 from quorate.storage.element_types import Expiry

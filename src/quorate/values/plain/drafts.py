@@ -5,8 +5,6 @@ For that client's put, `prepare` widens the context {A: 1} to {A: 1, B: 1}, so t
 paper knows no collections, so `keep_unseen` then adds the members that the client has not read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ collection only if its writer has chosen a content type. Counters need no such r
 The coordinator checks only its own record. Reading the other replicas first would double the cost of most JSON puts.
 """
 
-from __future__ import annotations
-
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.record_types import Record
 from quorate.values.elements.media_types import MEDIA_TYPES

@@ -1,7 +1,5 @@
 """Checks a put's operation id against a record, to recognise a client's retry."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

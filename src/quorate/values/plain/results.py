@@ -1,7 +1,5 @@
 """Turns a record into what clients see: the result of a get, or the context after a write."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.dynamo.requests import Collection, GetResult

@@ -31,8 +31,6 @@ of elements that has not read first gets a `Conflict` too, with the replica's fo
 Rejected: reading before each put without a context, which costs a round trip and still races. Conflicts are rare.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.dynamo.versions.dotted_version_vectors import winner

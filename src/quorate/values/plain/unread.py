@@ -10,8 +10,6 @@ For the *elements* of a counter or collection, a lower clock would also spare th
 it from the new value with a *boundary* element (`values.expiry.key_epochs`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from msgspec.structs import replace

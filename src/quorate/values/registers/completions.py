@@ -13,8 +13,6 @@ If a repeated write is refused, it leaves a completion record without a reply, w
 still in flight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from typing import Any, Final
 

@@ -19,8 +19,6 @@ Rejected alternatives:
 - Leases for followers. Each write would have to wait for all of them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.ports import Clock

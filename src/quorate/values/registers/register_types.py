@@ -1,7 +1,5 @@
 """The stored form of a *register*: a key of a `conflicts=none` bucket (`registers`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -12,8 +12,6 @@ retry is remembered too. Otherwise a delayed earlier attempt could arrive once t
 the client was told that it failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

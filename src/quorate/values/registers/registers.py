@@ -5,8 +5,6 @@ whole. So repair, transfers and backups move registers like other records. A bal
 every write under a newer ring outranks those under older ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import reduce
 from typing import Final

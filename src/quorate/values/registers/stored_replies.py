@@ -1,7 +1,5 @@
 """Finds the completion records (`completions`) of an encoded register whose replies may quote a value."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec

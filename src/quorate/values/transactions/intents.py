@@ -8,8 +8,6 @@ A transaction commits by writing its *primary* key, on condition that this key s
 giving the primary a new version aborts it. A proposer may apply a step twice, so every step is idempotent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ Rejected: a flag in the ring, because a bucket's first transaction would then ne
 rejected: looking for intents and commit records, which would miss a replica that got only the final value, by repair.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Annotated, Final

@@ -10,8 +10,6 @@
 TTLs of edits and late attempts: there the order of merges can matter, but replicas still converge.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.limits import (

@@ -10,8 +10,6 @@ A write lists the names of the puts that its client has read, in case those are 
 names are dropped before ids.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.limits import (

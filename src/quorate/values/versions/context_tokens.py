@@ -13,8 +13,6 @@ Invariants:
 Rejected: keeping contexts on the node, because every node must accept every context, even after a restart.
 """
 
-from __future__ import annotations
-
 import zlib
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Sequence

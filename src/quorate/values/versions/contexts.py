@@ -6,8 +6,6 @@ values that it had missed (`values.plain.second_round`). `ended` lists the ids o
 replaced.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.limits import (

@@ -1,7 +1,5 @@
 """Why a node has deleted a key without a client's request. A tombstone stores the cause as its content type."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record

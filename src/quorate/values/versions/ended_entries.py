@@ -9,8 +9,6 @@
 anything else               a client's operation id
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -17,8 +17,6 @@ Rejected: storing every string's TTL apart from its value (each get would pay); 
 (no help in a partition); skipping ahead in the count (it would beat a longer concurrent TTL).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -9,8 +9,6 @@ Rejected: letting the winner inherit the loser's ids, because they would be lost
 the winner.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.base.limits import ENDED_CEILING

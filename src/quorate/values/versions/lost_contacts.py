@@ -5,8 +5,6 @@ returns. So each *loss* of contact is forgotten only once the member has been co
 periods of connection add up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

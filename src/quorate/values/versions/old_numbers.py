@@ -9,8 +9,6 @@ Format 1 also derived actors' epochs from the clock at a higher rate, which puts
 disk.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.ranges import COUNT_MAX

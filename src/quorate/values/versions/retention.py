@@ -8,8 +8,6 @@ So a retry also adds a timestamp to the list. Such a list is *long*: it keeps th
 finds that no node can still deliver an old attempt. If even that list is full, the key refuses further retries.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN, RETRIES_IN_CONTACT_MAX, RETRIES_MAX

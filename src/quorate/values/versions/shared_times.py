@@ -12,8 +12,6 @@ A put must be later than all that it replaces. So if it meets a later write that
 timestamp, and cannot yield afterwards.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import CLOCK_SKEW_MAX_MS, REQUEST_TIMEOUT_MAX_MS

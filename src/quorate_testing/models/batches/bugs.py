@@ -1,7 +1,5 @@
 """Planted bugs: each class breaks one of the numbered rules in the docstring of `protocol`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from quorate_testing.models.batches.protocol import (

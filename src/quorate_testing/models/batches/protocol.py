@@ -14,8 +14,6 @@ A request may be delayed indefinitely, which also models its loss. The sender ac
 attempt, so an early timeout models a lost or late reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import count, product, takewhile
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Visits every state that a scenario can reach, breadth first, and checks each one."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from itertools import pairwise
 from typing import NamedTuple

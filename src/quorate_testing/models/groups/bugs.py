@@ -1,7 +1,5 @@
 """Planted bugs: each class is a node that breaks one of the numbered invariants in the docstring of `protocol`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorate_testing.models.groups.protocol import (

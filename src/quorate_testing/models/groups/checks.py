@@ -3,8 +3,6 @@
 Most broken invariants reach a client only after several more faults, so `Invariants` finds them much sooner.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

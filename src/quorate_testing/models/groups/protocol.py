@@ -26,8 +26,6 @@ groups exist.
 groups start with empty tails. Their replicas are incomplete, like those of any new group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol

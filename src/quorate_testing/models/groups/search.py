@@ -1,7 +1,5 @@
 """Runs the model under a random schedule of requests, timers, plans and faults. A seed always gives the same run."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The buckets of the storage workload."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BUCKET_SIBLINGS: Final = b"carts"

@@ -4,8 +4,6 @@ Released JSON reports identify some checks by a short code, so `Violation.check`
 printed messages use the names.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 

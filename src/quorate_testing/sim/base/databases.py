@@ -1,7 +1,5 @@
 """Moves some of a workload's buckets into Redis's numbered databases."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ follow as `<name@dot>`. Times and ring versions are omitted. Ids are shortened t
 match a reply to its request.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ Many bugs need a fault that ends between two timers: after a node resends a requ
 peer. Timers range from milliseconds to many seconds, so each factor of ten is equally likely.
 """
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 FAULT_MIN_MS: Final = 10

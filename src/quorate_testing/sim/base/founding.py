@@ -1,7 +1,5 @@
 """Founds a test cluster with the server's own code, so that tests get the defaults that users get."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ attempt was acknowledged, and failed if every attempt is known to have had no ef
 while an attempt is in progress.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

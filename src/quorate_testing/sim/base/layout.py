@@ -1,7 +1,5 @@
 """The placement of a simulated cluster's members on hosts, zones and regions, and the latency between regions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -10,8 +10,6 @@ Rejected: an asyncio loop with a patched clock. Its timers of equal deadline are
 callbacks die with a node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 

@@ -4,8 +4,6 @@ A run depends only on its seed and its `SimOptions`. The seed chooses whatever t
 (`cluster/swarm.py`).
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """What a simulated process finds out for its node: it has no file system, sockets, certificate or configuration."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.node.admin.probes import Probes

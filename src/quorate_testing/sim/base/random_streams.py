@@ -8,8 +8,6 @@ Rejected: one shared generator (an extra draw changes every later choice), and `
 processes, so equal seeds would give different traces).
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ equal runs, down to the order of siblings in a record. Transcript lines are cost
 on demand.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

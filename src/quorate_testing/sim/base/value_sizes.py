@@ -1,7 +1,5 @@
 """Gives a run's values uneven sizes, because large values take other routes than small ones."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

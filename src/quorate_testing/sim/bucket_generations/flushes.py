@@ -5,8 +5,6 @@ written after it. It may refuse only if the flush had to delete key by key. Smal
 take its place, even if they have more keys.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

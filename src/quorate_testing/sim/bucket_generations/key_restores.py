@@ -1,7 +1,5 @@
 """Restores single keys under faults, while clients write some of them. Each such write must stay."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final

@@ -9,8 +9,6 @@ A read is correct if it matches an edition that was live during the read: all it
 and it is not empty if the key had certainly been written there. Clients never delete single keys.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

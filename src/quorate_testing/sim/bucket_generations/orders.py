@@ -1,7 +1,5 @@
 """Gives the operator's orders, and waits until none of their attempts can take effect any more."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base.failure import Failure

@@ -7,8 +7,6 @@ dropping their entries. At the end the model judges every read, and no disk may 
 Further rounds undo flushes (`flushes`). The last restores keys (`key_restores`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

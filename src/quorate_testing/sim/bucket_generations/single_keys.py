@@ -1,7 +1,5 @@
 """Writes single keys at chosen moments around a bucket change, and checks whether each survives as it should."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -5,8 +5,6 @@ token twice, and none whose transaction was not done. It must get them in the or
 them while its own host is healthy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from functools import partial
 from itertools import pairwise

@@ -6,8 +6,6 @@ promises that only while connections hold, so the faults are slow links and paus
 Transactions publish too (`commit_order`). At the end, they go on alone while their leader's host crashes or pauses.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from fnmatch import fnmatchcase

@@ -5,8 +5,6 @@ if its region has running nodes on W hosts: copies count only there, and only on
 not a refusal, because the coordinator may be the node that failed.
 """
 
-from __future__ import annotations
-
 from quorate.base.failure import Failure
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Violation

@@ -5,8 +5,6 @@ write, whatever changed in between. Writes are exempt if they were garbage-colle
 destroy them. A wiped disk excuses nothing, because it must be refilled before it counts towards a quorum.
 """
 
-from __future__ import annotations
-
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Ack, History, ReadEntry, Violation, WriteEntry, covers
 from quorate_testing.sim.checks.not_found import between

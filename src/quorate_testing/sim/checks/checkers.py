@@ -17,8 +17,6 @@ Garbage-collected siblings count as surviving for lost-write (`CollectedTombston
 stale-read.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence

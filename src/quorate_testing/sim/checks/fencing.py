@@ -6,8 +6,6 @@ failed write or sync, the node must not acknowledge anything to its peers. (The 
 clients.)
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import StorageError
 from quorate.dynamo.quorum.batch_messages import WriteBatch, WriteBatchReply
 from quorate.dynamo.quorum.messages import WriteReply

@@ -5,8 +5,6 @@ next batch. A damaged record counts as absent once the node has noticed the dama
 checked.
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
 from quorate.dynamo.store.merkle import HashTree

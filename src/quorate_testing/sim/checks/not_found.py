@@ -8,8 +8,6 @@ A wiped disk excuses nothing if H is at least the bucket's w, because the new di
 a quorum. Other losses are exempt: a machine that lost power may lack its last writes without knowing it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 

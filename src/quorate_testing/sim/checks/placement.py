@@ -4,8 +4,6 @@ Two copies on one machine fail together (SOSP 2007, §6.2). Every stable ring is
 and its new ring. The default number of copies must also match the number of hosts.
 """
 
-from __future__ import annotations
-
 from quorate.dynamo.ring.buckets import copies_for
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.metadata.contents import ClusterMetadata

@@ -9,8 +9,6 @@ While n, r and w change, the write must be on all but R − 1 of the read replic
 Sloppy writes, writes below the bucket's w, and writes from before a data loss are exempt.
 """
 
-from __future__ import annotations
-
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate_testing.sim.base.check_names import Check

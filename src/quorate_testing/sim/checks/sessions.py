@@ -30,8 +30,6 @@ linear in the operations times the length of a clock. Rejected: comparing each r
 quadratic. The tests use that comparison as their reference.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Mapping
 from typing import Final, NamedTuple

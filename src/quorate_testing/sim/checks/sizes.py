@@ -1,7 +1,5 @@
 """Compares a node's size counters with a recount that decodes every record."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator
 

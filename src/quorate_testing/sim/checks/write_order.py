@@ -12,8 +12,6 @@ any time. A permitted fault may have destroyed data since the first write began.
 still be in progress on one of its nodes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """Nodes that are waiting to join a simulated cluster. They have no process, only a description."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from quorate.dynamo.versions.record import VersionVector

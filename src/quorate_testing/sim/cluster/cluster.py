@@ -5,8 +5,6 @@ machines. It also knows which disks hold which records, for the checks and for f
 copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """Simulated spare hosts. Until a plan adds them, they have no process, and only announce themselves."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.base.limits import CANDIDACY_INTERVAL_MS

@@ -5,8 +5,6 @@ expose. So each seed draws every setting that `SimOptions` leaves open. The faul
 separately.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.base.limits import KIB, MIB

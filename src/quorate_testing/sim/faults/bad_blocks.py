@@ -4,8 +4,6 @@ Reads and scans that reach the block fail. A few writes later, a compaction reac
 process notices either failure, and restarts on a store without the block (`server.directory.healing`).
 """
 
-from __future__ import annotations
-
 from quorate.base.ports import Space
 from quorate_testing.sim.base.fault_kinds import BAD_BLOCK
 from quorate_testing.sim.cluster.cluster import Machine

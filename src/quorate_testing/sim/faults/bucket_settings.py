@@ -5,8 +5,6 @@ may miss an acknowledged write. The n of the `conflicts=none` bucket changes too
 plan is in progress.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.failure import Failure

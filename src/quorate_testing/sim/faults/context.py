@@ -16,8 +16,6 @@ Each injected fault has a name, and draws from a random stream of that name. Ski
 its consequences, which lets a failing run be shrunk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ No write may be lost, and no deleted value may reappear. A jump waits until no p
 process could not detect that the messages in its memory are a day old.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Protocol
 

@@ -5,8 +5,6 @@ never. Other faults can also outlast the delay. The hosts that are replaced for 
 have the last copy of a write.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

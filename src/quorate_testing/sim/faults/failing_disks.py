@@ -11,8 +11,6 @@ No store can be opened on a failing disk, so a process that dies stays down unti
 whole disk here. `BIT_FLIP` damages single records.
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import StorageError
 from quorate_testing.sim.base.fault_kinds import DISK_ERROR, DISK_FULL, READ_ONLY
 from quorate_testing.sim.base.fault_lengths import fault_length_ms

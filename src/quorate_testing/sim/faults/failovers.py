@@ -4,8 +4,6 @@ Faults at random times rarely hit a consensus round, and most last so long that 
 faults are targeted and brief. They leave the cluster little quiet time, so they occur only if the options name them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

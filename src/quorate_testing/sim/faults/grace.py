@@ -1,7 +1,5 @@
 """A simulated operator who lowers and raises `grace` during the faults of any workload."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 

@@ -5,8 +5,6 @@ trees are rebuilt. Bits never flip in the epoch counter or the ledger of rings. 
 start, so its operator would replace the disk, and the wipe fault covers that case.
 """
 
-from __future__ import annotations
-
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.dynamo.store.journal import PREFIX as TREES

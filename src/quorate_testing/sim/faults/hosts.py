@@ -4,8 +4,6 @@ A power failure drops unsynced writes only with `durability=fsync`, where none o
 workload also checks `durability=os`, with its own blackouts (`transactions/blackouts.py`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

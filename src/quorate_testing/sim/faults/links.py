@@ -1,7 +1,5 @@
 """Injects link faults: blocks in one or both directions, flapping, delay, loss, duplication and reordering."""
 
-from __future__ import annotations
-
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector

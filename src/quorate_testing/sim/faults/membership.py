@@ -13,8 +13,6 @@ its disk. From then on no fault may rely on that disk, because the plan does not
 bucket's r and w have no guarantee during a plan, and are not checked (`metadata.plans.advance`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 import msgspec

@@ -12,8 +12,6 @@ together must have them, and the ring must be unchanged. A snapshot from before 
 because tombstones were collected since.
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import StorageError
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import VersionVector

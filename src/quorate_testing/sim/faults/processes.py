@@ -4,8 +4,6 @@ A crash happens at a random time, or after a random number of the victim's callb
 two iterations of the loop, such as between a commit and the frames that follow it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, ONE_DOWN

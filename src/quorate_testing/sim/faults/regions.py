@@ -1,7 +1,5 @@
 """Injects region faults: the link between regions fails in one or both directions, or a region loses power."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate_testing.sim.base.fault_kinds import REGION_CUT, REGION_DOWN

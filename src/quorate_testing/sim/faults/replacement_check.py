@@ -1,7 +1,5 @@
 """Checks that the cluster removes a host automatically only if it may, judging by the simulated network itself."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.ring.transition import Transition

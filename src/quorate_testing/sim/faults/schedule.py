@@ -5,8 +5,6 @@ The details come from the fault's own stream, so skipping a fault does not chang
 `membership.py` changes the membership, and `bucket_settings.py` changes buckets.
 """
 
-from __future__ import annotations
-
 from quorate_testing.sim.base.fault_kinds import (
     ALL_KINDS,
     DAYS,

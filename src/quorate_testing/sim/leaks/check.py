@@ -4,8 +4,6 @@ The new cluster has the same members, indexes and bucket properties, apart from 
 node holds in excess (`sizes`) is a leak, unless `bounds` allows for it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ A kind of row is named by its space and the word that begins its key: `META stam
 attribute that holds it: `PageCache._cache`. That includes the ring's metadata: `BucketEpochs.buckets`.
 """
 
-from __future__ import annotations
-
 import gc
 import re
 from collections import Counter, deque

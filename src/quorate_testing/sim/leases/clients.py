@@ -1,7 +1,5 @@
 """The clients of the leases workload. They write unique values to a string and a hash, and read them in every way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

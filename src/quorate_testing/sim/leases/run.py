@@ -10,8 +10,6 @@ those faults, the run repeats this *episode*:
 In the last episode, the operator first removes the old leader from the cluster. Clocks drift as far as leases allow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ The true size comes from the records on all disks, and not from any counter. A k
 replicas lack its value. Nodes act on a recent poll, so each check adds up all keys that have counted since then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Clients alternately fill and empty three buckets. In between they rest, and the 
 size. A replica that has missed one tide thus counts far too much or too little.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import cycle
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """One run of the limits workload: tides under faults (`load`), and then the choice of victims (`victims`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ are read all the time and expire last. The limit then drops in two steps, and ev
 every busy key must stay, even if a host fails before the second step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

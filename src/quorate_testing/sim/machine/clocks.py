@@ -4,8 +4,6 @@ The wall clock has a constant skew, drifts, and jumps when a fault moves it. The
 value, has the same drift, and never goes back.
 """
 
-from __future__ import annotations
-
 from quorate_testing.sim.base.loop import VirtualLoop
 
 WALL_START_MS = 1_750_000_000_000

@@ -1,7 +1,5 @@
 """Gives each simulated node a core of its own, so that its work takes time, and queues and batches form."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial

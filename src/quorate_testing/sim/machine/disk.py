@@ -18,8 +18,6 @@ Invariants:
 Rejected: using the memory adapter. Its sync is instant, so no crash could happen during one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final, Literal

@@ -1,7 +1,5 @@
 """An asyncio event loop on a simulated process, so that aiohttp's tasks and timers run in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

@@ -1,7 +1,5 @@
 """Helpers for collections that are stored in pages. With `--small-pages`, a page has about two elements."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace

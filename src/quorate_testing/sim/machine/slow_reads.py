@@ -3,8 +3,6 @@
 A background read takes virtual time. A read on the event loop cannot advance time, so it is counted instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

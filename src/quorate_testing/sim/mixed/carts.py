@@ -5,8 +5,6 @@ keys follow a script with exact replies: the two nodes refuse nothing, and no re
 afterwards.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from quorate_testing.sim.base.random_streams import SeededRng

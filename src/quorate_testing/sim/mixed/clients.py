@@ -1,7 +1,5 @@
 """Sends requests, and records each key's history in the terms of the model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

@@ -2,8 +2,6 @@
 often tested together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import combinations
 from typing import Final

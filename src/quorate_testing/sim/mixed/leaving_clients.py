@@ -3,8 +3,6 @@
 The write of a client that closes immediately must run, exactly once. That of a client that first waits must not run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final

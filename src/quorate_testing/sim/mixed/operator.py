@@ -1,7 +1,5 @@
 """The operator's actions in the mixed workload: configure buckets, back up and restore, lose and rebuild a region."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Sends Redis commands to the real front end and data layer of a simulated node, without a socket."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Sequence

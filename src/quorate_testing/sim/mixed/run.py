@@ -5,8 +5,6 @@ may change the bucket. Then the cluster heals, and each key is read in every reg
 concurrent writes small enough for the model to try every way in which they may have seen each other.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import math

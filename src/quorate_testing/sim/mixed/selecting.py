@@ -3,8 +3,6 @@
 Workloads name every key `bucket:key`, as in database 0. A pipeline that spans databases is sent in that form.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final

@@ -7,8 +7,6 @@ reply within `REPLY_MS_MAX`, and no GET, SET or DEL may fail.
 The model cannot check this, because it lets a write with an unknown outcome take effect at any time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final

@@ -2,8 +2,6 @@
 combination.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 

@@ -3,8 +3,6 @@
 A command behaves the same on its own, in MULTI and in a script.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

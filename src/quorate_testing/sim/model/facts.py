@@ -6,8 +6,6 @@ until a reset has seen it, and a member that was added concurrently survives its
 Where timestamps choose a winner among concurrent facts, the model allows any of them to win.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from math import inf
 from typing import Any, Final, NamedTuple

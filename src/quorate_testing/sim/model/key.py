@@ -1,7 +1,5 @@
 """One key as one command sees it, with the basic operations on facts from which all commands are built."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any

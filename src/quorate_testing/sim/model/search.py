@@ -15,8 +15,6 @@
 - A command for one value may be refused with `SIBLINGS`, but only after a put with a context or an edit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial, reduce

@@ -4,8 +4,6 @@ Each *token* is one value, or one member, that clients move among a few keys of 
 find it exactly once. That holds whatever a move replies, so a bucket may refuse moves, but must not show half of one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Clients first move tokens under faults, and then without. A read of always-writa
 or in another region. So those keys are read only in the second part, and only if the cluster has one region.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@
 About an hour for all of them on two cores. Exit code 1: one was not caught.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Planted bugs in acknowledgements, which promise that W nodes hold a write as durably as the bucket requires."""
 
-from __future__ import annotations
-
 import inspect
 from functools import partial
 from typing import Any

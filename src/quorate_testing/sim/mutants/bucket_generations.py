@@ -1,7 +1,5 @@
 """Planted bugs in deleting, loading and rolling back buckets."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, Final
 

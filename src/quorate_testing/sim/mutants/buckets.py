@@ -1,7 +1,5 @@
 """Planted bugs in changes of a bucket's n, r, w and conflicts, and in the copies that are added as a cluster grows."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Planted bugs in causality tracking: dots, contexts, merging, and last-write-wins."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

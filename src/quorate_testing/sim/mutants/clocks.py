@@ -1,7 +1,5 @@
 """Planted bugs that let one wrong or stopped clock change an answer."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.node.common.parts.clocks import Clocks

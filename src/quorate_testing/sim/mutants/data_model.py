@@ -1,7 +1,5 @@
 """Planted bugs in the data model. Each reintroduces a bug that a release had, and the mixed workload must find it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Planted bugs in the removal of tombstones and expired values, and in stores that were set back to a snapshot."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.base.limits import COLLECT_ENTRIES_MAX

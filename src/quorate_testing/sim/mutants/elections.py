@@ -1,7 +1,5 @@
 """Planted bugs in the rules that choose a group's leader, and that let a majority continue after a restart."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.resp.listener import RespListener

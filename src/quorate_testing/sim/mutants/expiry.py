@@ -1,7 +1,5 @@
 """Planted bugs in the deletion of expired values. `tests/guarantees/deletes/test_expired_values.py` catches each."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Planted bugs in replica groups: at least one for each invariant that `quorate.node.consistent.groups` lists."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Planted bugs in hinted handoff: the writes that wait for an unreachable replica."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.dynamo.handoff import Handoff

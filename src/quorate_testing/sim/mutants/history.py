@@ -1,7 +1,5 @@
 """Planted bugs in the history, from which any second can be restored."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorate.replica.history import roll_forward

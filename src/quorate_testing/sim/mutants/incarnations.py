@@ -5,8 +5,6 @@ Refusing a copy that runs beside its original is the transport's job, which is n
 processes.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorate.dynamo.versions.epochs import Epochs

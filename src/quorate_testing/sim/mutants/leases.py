@@ -1,7 +1,5 @@
 """Planted bugs in reads under a leader's lease."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

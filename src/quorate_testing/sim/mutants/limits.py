@@ -1,7 +1,5 @@
 """Planted bugs in quotas and eviction."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorate.metadata.size_limits import SizeLimit

@@ -1,7 +1,5 @@
 """Planted bugs in moving data during a plan: bootstrap, stages, ring versions, and the removal of old copies."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec.structs import replace

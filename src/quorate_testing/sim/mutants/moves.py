@@ -1,7 +1,5 @@
 """Planted bugs in moves between keys."""
 
-from __future__ import annotations
-
 from quorate.data import moves
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.moves.clients import ONE_PLACE

@@ -1,7 +1,5 @@
 """Planted bugs that let one faulty host change an answer."""
 
-from __future__ import annotations
-
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.node.common.parts.indirect_requests import IndirectRequests
 from quorate.node.common.parts.outages import Outages

@@ -1,7 +1,5 @@
 """Planted bugs in MULTIs and scripts on one always-writable key."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.resp import batches as exec_plans

@@ -1,7 +1,5 @@
 """Planted bugs in the order in which an overloaded node serves its clients."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.admission.fair_queue import FairQueue

@@ -4,8 +4,6 @@
 whose target was renamed cannot silently do nothing.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 _INHERITED_SENTINEL = object()

@@ -1,7 +1,5 @@
 """Planted bugs in replication between regions, and in when data may be dropped before all regions have it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

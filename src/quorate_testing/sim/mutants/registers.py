@@ -1,7 +1,5 @@
 """Planted bugs in the reads, conditions and retries of single `conflicts=none` keys."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ A process has at most one planted bug at a time. Names are unique, and a release
 sim --mutant` accepts it.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

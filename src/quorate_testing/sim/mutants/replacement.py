@@ -1,7 +1,5 @@
 """Planted bugs that remove a guard of automatic replacement."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.node.admin.plans.reconfiguration import Reconfiguration

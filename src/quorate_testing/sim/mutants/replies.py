@@ -1,7 +1,5 @@
 """Planted bugs in the replies to reads and listings."""
 
-from __future__ import annotations
-
 import inspect
 from copy import copy
 from typing import Any

@@ -1,7 +1,5 @@
 """Planted bugs in the ring's Paxos: promises, votes, and their durability."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

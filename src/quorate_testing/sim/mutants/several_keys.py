@@ -1,7 +1,5 @@
 """Planted bugs in overwrites and reads of several always-writable keys, and in the order of pipelines."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorate.api.resp import command_order, replies

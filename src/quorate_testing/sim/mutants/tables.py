@@ -1,7 +1,5 @@
 """Planted bugs in tables, indexes, streams and change feeds."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

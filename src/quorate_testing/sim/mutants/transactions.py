@@ -1,7 +1,5 @@
 """Planted bugs in transactions on several keys: intents, commit records, recovery and backups."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Planted bugs in anti-entropy: hash trees and exchanges."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.dynamo.repair.anti_entropy import AntiEntropy

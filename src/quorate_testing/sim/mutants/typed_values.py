@@ -1,7 +1,5 @@
 """Planted bugs in hashes, sets and counters: merging their elements, replacing partial sums, and second rounds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.dynamo.quorum.forward import ForwardOperation

@@ -1,7 +1,5 @@
 """Planted bugs in how long requests wait, and in what they do afterwards."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.api.client_presence import WAIT_MS, ClientPresence

@@ -1,7 +1,5 @@
 """A network link in one direction between two members, with its delays and faults."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from quorate_testing.sim.base.random_streams import SeededRng

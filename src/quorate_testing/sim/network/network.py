@@ -13,8 +13,6 @@ Invariants:
 Pings are not simulated, because their result follows from the links' state, and they would be half of all events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 

@@ -4,8 +4,6 @@ A transport admits the same peers as the real handshake: members, former members
 newcomers with a higher number than any that it knows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ A hint counts as a copy (SOSP 2007, §4.6), but is deleted as soon as its target
 when deciding whether their target may lose its disk: the acknowledgement that deletes them may be in flight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 
 from quorate.base.ports import Space

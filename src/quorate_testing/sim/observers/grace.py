@@ -1,7 +1,5 @@
 """Models which tombstones the changing `grace` of each bucket has ever allowed nodes to remove."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base.keyspace import bucket_name, bucket_of_storage_key

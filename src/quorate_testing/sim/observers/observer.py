@@ -5,8 +5,6 @@ hints as they are stored. It also checks each record's invariants, and that a do
 event, on every disk and in every hint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

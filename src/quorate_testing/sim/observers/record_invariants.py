@@ -1,7 +1,5 @@
 """Checks that a record is well-formed, for tests and the simulator."""
 
-from __future__ import annotations
-
 from quorate.dynamo.versions.aliases import alias_of
 from quorate.dynamo.versions.record import Record, elements_in_order
 

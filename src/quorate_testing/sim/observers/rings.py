@@ -6,8 +6,6 @@ ring (`all_replicas`). But a fault that destroys a disk may rely only on members
 This also checks that no two rings have the same version, and that no node returns to an older ring.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import product
 

@@ -10,8 +10,6 @@ hint, a late message, repair, or a node that was away.
 Other checks use the recorded collections too: a collected write does not count as lost, and a read may miss it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base.keyspace import bucket_of_storage_key

@@ -4,8 +4,6 @@ A majority is always reachable, so no two clients may get the same *claim*: a nu
 member, or "removed" for a member or key. The run ends with a partition, in which both sides must accept writes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

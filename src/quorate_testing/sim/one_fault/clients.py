@@ -5,8 +5,6 @@ each command has exactly one right reply: that of a single Redis. A command that
 done nothing. After a write with an unknown outcome, the client abandons the key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from itertools import count

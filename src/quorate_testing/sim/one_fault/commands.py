@@ -1,7 +1,5 @@
 """Draws the commands of the one-fault check, and brings their replies into a form that can be compared."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorate_testing.sim.base.random_streams import SeededRng

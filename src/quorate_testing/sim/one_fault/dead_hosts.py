@@ -3,8 +3,6 @@
 The host then returns, during its replacement or afterwards, and gets requests until it has exited.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.metadata.workers import named_hosts

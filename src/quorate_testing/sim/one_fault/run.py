@@ -4,8 +4,6 @@ The next fault begins once every worker reports that it is ready, as in a rollin
 the run's seconds, or one long fault would fill the run.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections import Counter
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It needs no clock, because a TTL is either whole hours long, or so short that its client waits for the key to expire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final

@@ -5,8 +5,6 @@ is paused with all its clocks stopped, as a virtual machine can be. It cannot kn
 the bound on the time is wider around that fault. A read is never stale.
 """
 
-from __future__ import annotations
-
 from itertools import count
 from math import inf
 from typing import Any, Final

@@ -6,8 +6,6 @@ sets it. Hashes are used only briefly, because a collector whose outcome is unkn
 Between these turns, clients probe the sides of partitions (`sides`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final

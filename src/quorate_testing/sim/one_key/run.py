@@ -1,7 +1,5 @@
 """One run of the one-key workload."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

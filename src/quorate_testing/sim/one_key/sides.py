@@ -4,8 +4,6 @@ Every replica of a probe's key holds its old value before the faults begin, and 
 its reply is certain, whichever nodes serve it: the key exists, and a removal finds the old value.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from quorate.base.keyspace import split_name

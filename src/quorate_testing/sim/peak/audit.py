@@ -1,7 +1,5 @@
 """Prepares the data before a run, and reads all written keys after it."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A client's end of a Redis or HTTP connection: it sends bytes, and parses the replies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from functools import partial

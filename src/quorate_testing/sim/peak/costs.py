@@ -4,8 +4,6 @@ The values are microseconds, roughly those of the compiled build. A run multipli
 few hundred requests a second overload a cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

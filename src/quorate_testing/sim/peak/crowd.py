@@ -1,7 +1,5 @@
 """The impatient clients. After a timeout they close their connection, and retry on another."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial

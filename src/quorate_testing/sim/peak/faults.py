@@ -1,7 +1,5 @@
 """The fault of one host during the peak."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

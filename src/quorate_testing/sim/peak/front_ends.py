@@ -1,7 +1,5 @@
 """Gives each process the production Redis and HTTP servers, behind simulated sockets."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, Literal, NamedTuple
 

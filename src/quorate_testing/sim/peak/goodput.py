@@ -1,7 +1,5 @@
 """Measures goodput and recovery from the crowd's attempts. An attempt is *served* if it succeeded in time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ Every write adds one to something: a counter, the siblings of a new key, or the 
 count must lie between the acknowledged writes, and those plus the writes whose outcome is unknown.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from typing import Literal

@@ -1,7 +1,5 @@
 """The clients that never time out: a job queue's producer and worker, and another user with light requests."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any, Final
 

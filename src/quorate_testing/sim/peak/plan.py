@@ -1,7 +1,5 @@
 """What a seed chooses for its run: the cluster, the crowd, the peak and the fault."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.base.options import SimOptions

@@ -1,7 +1,5 @@
 """The kinds of request that a crowd sends, and what their replies mean."""
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from itertools import count

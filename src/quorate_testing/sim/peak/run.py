@@ -9,8 +9,6 @@
 Clients reach the nodes only through sockets, so nothing here depends on how a node admits its requests.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from functools import partial

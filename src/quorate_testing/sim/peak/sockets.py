@@ -7,8 +7,6 @@
 - A closed client answers a reply with a reset.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -19,8 +19,6 @@ history is not linearizable.
 The zone algorithm takes O(n log n), so no history is truncated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -13,8 +13,6 @@ The register starts as None, and only a compare-and-set can write None. A delete
 `ANYTHING`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from enum import Enum
 from typing import Final, Literal

@@ -18,8 +18,6 @@ An unanswered request may have been decided at any time until the cluster became
 lost decision could always be explained as still pending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -18,8 +18,6 @@ not fit.
 Rejected: recursion, which overflows on long histories, and evicting memo entries, which the bound makes needless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

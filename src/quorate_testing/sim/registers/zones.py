@@ -31,8 +31,6 @@ Rejected: the search (`search.py`) for all histories. It is exponential, and a h
 operations. The tests use the search as a reference.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import pairwise

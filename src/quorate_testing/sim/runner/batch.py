@@ -4,8 +4,6 @@ Runs share no state, so each worker process takes one seed after another (`worke
 seed fails and the batch continues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import zip_longest
 

@@ -5,8 +5,6 @@ survive, identified by one or more counters. If a long batch never reaches a sta
 to a mistake in the workload, the faults or the counter. A run that did almost nothing is reported as *idle*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KINDS

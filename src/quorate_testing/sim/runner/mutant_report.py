@@ -1,7 +1,5 @@
 """The JSON report of a search for planted bugs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

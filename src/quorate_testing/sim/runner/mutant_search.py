@@ -5,8 +5,6 @@ mutant is found only if one of the checks that it names fails. If only other che
 description claims.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Sequence
 from contextlib import closing

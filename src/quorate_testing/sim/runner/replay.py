@@ -3,8 +3,6 @@
 Fault names (`f12`, `m3`) are written as ranges, because a shrunk run skips most of its hundred faults.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -16,8 +16,6 @@ Invariants:
 Rejected: modelling which faults depend on each other. Trying a run takes only a second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec

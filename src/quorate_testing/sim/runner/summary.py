@@ -5,8 +5,6 @@
 Lists of seeds are bounded, in case every run fails. Counts are always complete.
 """
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Mapping
 

@@ -6,8 +6,6 @@ violation is printed between the two events where it was found.
 A transcript does not change the run or its trace hash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 import msgspec

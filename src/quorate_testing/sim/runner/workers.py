@@ -9,8 +9,6 @@ Rejected: `ProcessPoolExecutor`. It cannot cancel a running task, one dead proce
 processes inherit this one's hash seed.
 """
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import os

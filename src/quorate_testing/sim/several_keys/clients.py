@@ -5,8 +5,6 @@ always show exactly one write. A group is used only briefly, because the next wr
 Other turns send a whole pipeline of writes (`pipelines`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

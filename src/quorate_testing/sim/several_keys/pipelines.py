@@ -4,8 +4,6 @@ Each pipeline has keys of its own, and its step i writes the value i, or deletes
 If the keys share a tag, a value shows how far the pipeline had come, and no later read may show less.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -5,8 +5,6 @@ and every read must show one. A fault may let a read see a part of a write, beca
 After each of the two phases, the keys of a pipeline must show its last writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

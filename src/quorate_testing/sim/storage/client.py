@@ -8,8 +8,6 @@ Most requests go to a few hot keys, so clients conflict. The others go to many c
 through background repair. Some values expire, by their own TTL or their bucket's.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -9,8 +9,6 @@ acknowledged write must be on w nodes, as durably as the bucket requires. Hints 
 only reads, or changes nothing (check "unsynced-reply").
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol

@@ -10,8 +10,6 @@ identical writes may both report a change.) A client usually repeats an add or r
 often finds its work already done.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

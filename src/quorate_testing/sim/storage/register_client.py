@@ -9,8 +9,6 @@ turn and then move on, which keeps histories short enough to check. Some request
 are read again at the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

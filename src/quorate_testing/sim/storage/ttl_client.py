@@ -4,8 +4,6 @@ It writes no values, so it must not affect the checks of the writers. An acknowl
 as the value does (check "life").
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.keyspace import split_storage_key

@@ -3,8 +3,6 @@
 This module changes nothing. `sim/run.py` decides how long to wait, and `sim/checks/` defines what is correct.
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.base.ports import Space

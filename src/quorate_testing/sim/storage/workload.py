@@ -1,7 +1,5 @@
 """All clients of the storage workload. They compete for a few hot keys, and rarely write many cold ones."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.versions.record import VersionVector

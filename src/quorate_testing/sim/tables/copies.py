@@ -1,7 +1,5 @@
 """Readers that rebuild a table from its stream, and a bucket from its change feed."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate_testing.sim.base.random_streams import SeededRng

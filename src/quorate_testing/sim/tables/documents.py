@@ -7,8 +7,6 @@
 | index | A query of the table, or of an index, finds an edit that was acknowledged. |
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

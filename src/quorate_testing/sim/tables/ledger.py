@@ -8,8 +8,6 @@
 | stream, feed | A copy of the table that a reader has built from the stream or feed equals a scan. |
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ Appends only extend a list. So a read that shows only committed writes, however 
 In the end, the local reads of every member must agree with a consistent scan.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.data.session import Session

@@ -3,8 +3,6 @@
 The ledger's audit checks that their deletes reach the indexes, the stream and the feed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

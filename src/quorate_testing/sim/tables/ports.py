@@ -1,7 +1,5 @@
 """Sends requests to the real front end and data layer of simulated nodes, without HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """An always-writable bucket with an index and a change feed. In the end, both must agree with a listing."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """One run of the tables workload."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final

@@ -3,8 +3,6 @@
 It does no IO itself, so the simulator and a test on real processes share it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, Protocol
 

@@ -5,8 +5,6 @@
 | index | A query returns each key that had a matching tag throughout, once, and no key that had none at any time. |
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import partial

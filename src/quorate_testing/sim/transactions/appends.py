@@ -4,8 +4,6 @@ They use a few keys at a time, and move on to new ones. So reads stay short, man
 first uses them, and the nodes must clear a dead coordinator's intents on old keys without a client's help.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Takes a backup of a simulated cluster under load and faults, in the stages of `quorate backup`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -3,8 +3,6 @@
 An empty account is deleted, so transactions also encounter absent keys and tombstones.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate_testing.sim.base.random_streams import SeededRng

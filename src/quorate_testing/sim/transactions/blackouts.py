@@ -5,8 +5,6 @@ single keys, and normally whole transactions within one replica group. Only this
 others use `faults/hosts.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

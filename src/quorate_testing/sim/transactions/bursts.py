@@ -1,7 +1,5 @@
 """Schedules the clients of a simulated cluster: when each takes its next *turn* (one operation), and at which node."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Final

@@ -5,8 +5,6 @@ after a request arrives, or when its intents or its commit record appear. A paus
 harder case, because it continues after other nodes have aborted its transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lets clients talk to a node without doing IO: a client yields pipelines, and its driver sends back the replies."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, NamedTuple, Protocol

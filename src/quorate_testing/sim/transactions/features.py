@@ -1,7 +1,5 @@
 """The parts of the transactions workload that `--features` can name. A run then has only those."""
 
-from __future__ import annotations
-
 from typing import Final
 
 APPENDS: Final = "appends"

@@ -4,8 +4,6 @@ The marks, net changes, routes, coverage and tails are the production code. This
 the shipper's process and the destination. It also writes always-writable keys, which the scenarios lack.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the intents and commit records of unfinished transactions in a simulated cluster."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import DamagedRecord

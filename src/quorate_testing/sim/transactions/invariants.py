@@ -1,7 +1,5 @@
 """Scenarios that test commands on several keys, and `WATCH` on keys that expire. Each checks one invariant."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate_testing.sim.base.history import FAILED

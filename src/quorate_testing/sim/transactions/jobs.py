@@ -4,8 +4,6 @@ A producer pipelines a job's data and the push of its name. A worker blocks unti
 taken jobs, and then reads the data.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final, NamedTuple
 

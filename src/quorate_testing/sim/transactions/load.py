@@ -1,7 +1,5 @@
 """Runs the clients' dialogues against the Redis front ends of a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

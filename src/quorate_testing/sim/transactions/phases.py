@@ -1,7 +1,5 @@
 """The phases of a run whose clients commit transactions: boot, faults, healing, and the last checks."""
 
-from __future__ import annotations
-
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A writer increments a *chain* of new keys in one pipeline, and readers read them
 finds a key written must find the earlier keys written too, unless their increments never take effect.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

@@ -1,7 +1,5 @@
 """One run of the transactions workload: clients under every fault, healing, and a last read of all keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

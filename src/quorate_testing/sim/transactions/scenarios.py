@@ -1,7 +1,5 @@
 """Chooses the scenarios of a run. A scenario that is listed several times gets that many more turns."""
 
-from __future__ import annotations
-
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.appends import AppendScenario
 from quorate_testing.sim.transactions.bank import Bank

@@ -7,8 +7,6 @@ before which. The history is strictly serializable if this graph has no cycle.
 A transaction with an unknown outcome counts as committed if a read has seen one of its elements.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Each session has a second key without a TTL, in which transactions record its state. So the check needs no clock.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate_testing.sim.base.random_streams import SeededRng

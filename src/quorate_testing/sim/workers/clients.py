@@ -4,8 +4,6 @@ Each database has a key with unique values, which must be linearizable. Transact
 of several databases, whose sum must stay 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

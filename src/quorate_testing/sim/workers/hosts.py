@@ -1,7 +1,5 @@
 """Draws a cluster of hosts with workers, and changes it by whole hosts and by single workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ level and aligns the workers during the faults. At the end, every key must be re
 name must lead to its leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Clusters with a table."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.table_cluster import TableCluster

@@ -1,7 +1,5 @@
 """Parts of DynamoDB requests that several test files send, and Redis commands on the bucket of a table."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.api.resp.server import RespServer

@@ -1,7 +1,5 @@
 """Compressed requests."""
 
-from __future__ import annotations
-
 import gzip
 import zlib
 

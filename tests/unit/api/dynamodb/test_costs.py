@@ -1,7 +1,5 @@
 """An uncontended change of an item needs no workspace, and a query waits only for the writes of its own keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.data.tables import limits

@@ -1,7 +1,5 @@
 """A deleted table gives back its bucket's properties, and a full ring refuses new tables promptly."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Encryption and recovery are refused, unless the operator lets tables echo them. Such tables are listed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Whatever a request holds, it gets a reply or a 400."""
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """Single items: values, conditions, updates and projections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests and items with very many values take bounded time and memory, and behave like small ones."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """A stalled or retried write reaches streams, feeds and indexes added meanwhile, and never fails its own condition."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

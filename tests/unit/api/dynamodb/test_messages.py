@@ -1,7 +1,5 @@
 """Programs compare DynamoDB's error messages as whole texts, so these must not be reworded."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.table_cluster import Refused, TableCluster, item, values

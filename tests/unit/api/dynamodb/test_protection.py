@@ -1,7 +1,5 @@
 """Redis commands on a whole bucket cannot bypass the deletion protection or settings of the table in it."""
 
-from __future__ import annotations
-
 import hiredis
 import pytest
 

@@ -1,7 +1,5 @@
 """Query and Scan, on tables and indexes, agree with a sorted list."""
 
-from __future__ import annotations
-
 import operator
 import random
 from base64 import b64decode, b64encode

@@ -1,7 +1,5 @@
 """Requests that Quorate could answer, but refuses because DynamoDB does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A write that its client retries is applied only once."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Signature checks agree with botocore's signer."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

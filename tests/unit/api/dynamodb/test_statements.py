@@ -1,7 +1,5 @@
 """PartiQL statements: their results, and their equivalence to the item operations."""
 
-from __future__ import annotations
-
 import base64
 import random
 from typing import Any

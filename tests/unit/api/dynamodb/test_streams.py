@@ -1,7 +1,5 @@
 """Streams hold every change once and in order, also through failures."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

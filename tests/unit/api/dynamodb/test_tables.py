@@ -1,7 +1,5 @@
 """Tables: their life cycle, rights, time to live, and requirements on the cluster."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Transactions and batches."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.keyspace import bucket_name, slot_of_name

@@ -1,7 +1,5 @@
 """Long reads over HTTP stop when their client closes the connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Buckets, the state of the cluster, and operators' actions over HTTP."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

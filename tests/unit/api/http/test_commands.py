@@ -1,7 +1,5 @@
 """POST /v1/commands: Redis commands with the rights of the HTTP request's user."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

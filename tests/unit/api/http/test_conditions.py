@@ -1,7 +1,5 @@
 """Writes with `If-Match` and `If-None-Match: *`."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

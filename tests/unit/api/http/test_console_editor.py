@@ -1,7 +1,5 @@
 """The HTTP calls that the console's key browser makes. tests/browser edits each type through them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A request for a key has the same reply and effects, whether `direct` or aiohttp parses it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Requests on the fast path, which bypasses aiohttp, get the same parsing and limits as all others."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

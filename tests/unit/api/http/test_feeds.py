@@ -1,7 +1,5 @@
 """A stream of server-sent events continues when a poll of the change feed fails."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

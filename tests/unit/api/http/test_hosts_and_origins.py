@@ -1,7 +1,5 @@
 """The HTTP port refuses unknown host names, foreign origins, and clients without the password."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

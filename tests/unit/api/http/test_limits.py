@@ -1,7 +1,5 @@
 """The limits on one HTTP client and on all together: headers, bodies, time, connections and memory."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """The table of routes, and the OpenAPI document that is generated from it."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from pathlib import Path

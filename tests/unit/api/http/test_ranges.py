@@ -1,7 +1,5 @@
 """GET /v1/buckets/{bucket}/range over a store in memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.protocols.http_session import Session, run

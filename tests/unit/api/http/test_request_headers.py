@@ -1,7 +1,5 @@
 """Checks of the request target and header size, and the idle timeout of requests that bypass aiohttp."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.sockets import Timeouts

@@ -1,7 +1,5 @@
 """Rights on the HTTP port: the right that each route needs, and what a refusal reveals."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

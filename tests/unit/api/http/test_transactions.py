@@ -1,7 +1,5 @@
 """`POST /v1/buckets/{bucket}/transaction`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """GET, PUT and DELETE of keys over HTTP: what reaches the store, and what the client is told."""
 
-from __future__ import annotations
-
 import asyncio
 import email
 from datetime import datetime

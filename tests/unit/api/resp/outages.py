@@ -1,7 +1,5 @@
 """A node whose writes get no answers for a while."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """Long reads stop when their clients leave, and equal ones share their passes."""
 
-from __future__ import annotations
-
 import select
 import socket
 

@@ -1,7 +1,5 @@
 """A key that is given a Unix time expires exactly then, however long its write takes."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.data.ttls import TTL_MS_MAX

@@ -1,7 +1,5 @@
 """KEYS, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL: many pages, several buckets, and users who may not see all of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """With `as_redis`, every node looks like the same single Redis server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """DEL, GETDEL and GETSET are atomic among concurrent clients of one node: no value is lost or returned twice."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.resp.server import RespServer

@@ -1,7 +1,5 @@
 """KV.BACKUP and KV.RESTORE: valid commands reach the node, and invalid ones are refused first."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """No acknowledged bit is lost. tests/oracle compares the replies with those of Redis."""
 
-from __future__ import annotations
-
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.net.codec import encode_messages
 from tests.support.clusters import paged_cluster

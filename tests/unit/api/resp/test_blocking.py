@@ -1,7 +1,5 @@
 """A blocking pop loses no element, whenever its client disconnects or loses the right to write the key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A MULTI is refused as a whole exactly if a bucket would refuse one of its commands alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.resp.command import NOT_IN_TRANSACTIONS

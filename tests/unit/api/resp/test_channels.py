@@ -1,7 +1,5 @@
 """Pub/sub and notifications in rings that are large enough to have directories."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import count, islice
 

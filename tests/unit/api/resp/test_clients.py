@@ -1,7 +1,5 @@
 """CLIENT lists, unblocks, mutes and disconnects clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.protocols.user_examples import PASSWORD, user

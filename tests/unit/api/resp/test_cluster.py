@@ -1,7 +1,5 @@
 """The ring as Redis Cluster clients see it, and the commands that describe the server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

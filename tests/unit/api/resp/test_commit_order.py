@@ -1,7 +1,5 @@
 """Messages and keyspace events leave a group's leader in the order of the commits, after them, and once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """ZPOPMIN, ZPOPMAX and SPOP from many clients at the same time, such as workers that take jobs out of a queue."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.resp.server import RespServer

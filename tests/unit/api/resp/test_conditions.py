@@ -1,7 +1,5 @@
 """Commands with a condition, and those that read and then write, in `conflicts=none` buckets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

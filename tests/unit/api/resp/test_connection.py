@@ -1,7 +1,5 @@
 """A client's connection: order, bounds, backpressure both ways, time limits, authentication."""
 
-from __future__ import annotations
-
 import weakref
 
 import hiredis

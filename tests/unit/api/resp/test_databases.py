@@ -1,7 +1,5 @@
 """SELECT: databases are separate, in every state of a connection."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.transaction_cluster import TransactionCluster

@@ -1,7 +1,5 @@
 """RESTORE recreates the value that DUMP has read, in any kind of bucket."""
 
-from __future__ import annotations
-
 import pytest
 from xxhash import xxh3_64_digest
 

@@ -1,7 +1,5 @@
 """Hash fields expire individually, in small and large hashes, and keep their TTLs when the hash is copied."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """Libraries are stored in the cluster, where every node finds their latest code."""
 
-from __future__ import annotations
-
 from quorate.api.resp.scripting import sandbox
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.support.protocols.cluster_client import server_of

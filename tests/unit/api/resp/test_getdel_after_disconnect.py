@@ -1,8 +1,6 @@
 """A GETDEL cannot be undone, so it removes nothing for a disconnected client, and replies before most clients time
 out."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardGet

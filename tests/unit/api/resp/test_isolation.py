@@ -1,7 +1,5 @@
 """MULTI and WATCH in `conflicts=none` buckets: a transaction on one key is isolated and atomic."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands of one connection on the same key: which of them wait, for how long, and their results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """KV.*: contexts, siblings, options, and documents."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """DBSIZE and FLUSHDB do not walk a large database key by key."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

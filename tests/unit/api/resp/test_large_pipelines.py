@@ -1,7 +1,5 @@
 """A command does not use up its time limit behind the earlier commands of its own connection."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base import limits

@@ -1,7 +1,5 @@
 """A command that states its send time is not started if it has waited longer than its TIMEOUT."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Lists with several clients. tests/oracle compares the replies of single commands with Redis."""
 
-from __future__ import annotations
-
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.support.scenarios.isolated_sessions import Clients
 

@@ -1,7 +1,5 @@
 """A command on many keys, or with a costly pattern, does not hold up the node's other clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

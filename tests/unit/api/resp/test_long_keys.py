@@ -1,7 +1,5 @@
 """A command with an oversized key, in any argument position, gets one reply, and the connection stays usable."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.resp.command import Command

@@ -1,7 +1,5 @@
 """Job queues store whole jobs as members, so members can be long."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, SHORT_NAME_BYTES_MAX

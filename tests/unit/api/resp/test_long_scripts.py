@@ -1,7 +1,5 @@
 """Scripts with thousands of commands and undeclared keys, such as BullMQ's when many delayed jobs are due."""
 
-from __future__ import annotations
-
 import threading
 from itertools import count
 from typing import Any

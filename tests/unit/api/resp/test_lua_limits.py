@@ -1,8 +1,6 @@
 """No script can crash the process, stall the node or keep its memory for long. Without the safeguards, most of these
 tests would crash the test run."""
 
-from __future__ import annotations
-
 import gc
 import hashlib
 import weakref

@@ -1,7 +1,5 @@
 """The pattern matcher in Lua gives the same results as Lua's own, which is written in C."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """The commands that change the cluster's membership, and what Redis clients see during a change."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any

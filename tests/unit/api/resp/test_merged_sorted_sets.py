@@ -1,7 +1,5 @@
 """Sorted sets and HyperLogLogs merge the changes that clients make on both sides of a partition."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Keyspace events reach the subscribers of all nodes once. tests/oracle compares their names with Redis's."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

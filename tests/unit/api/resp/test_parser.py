@@ -1,7 +1,5 @@
 """The request parser accepts valid requests, refuses malformed ones, and allocates nothing for declared lengths."""
 
-from __future__ import annotations
-
 import re
 import tracemalloc
 

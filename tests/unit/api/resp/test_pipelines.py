@@ -3,8 +3,6 @@
 Otherwise one pipeline of thousands of commands would make an idle node reply OVERLOADED.
 """
 
-from __future__ import annotations
-
 import hiredis
 import pytest
 

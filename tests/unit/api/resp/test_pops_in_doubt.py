@@ -1,7 +1,5 @@
 """A pop whose node is cut off during its write neither repeats nor loses the element."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """In an always-writable bucket, an element popped for a disconnected client is put back once, whichever other node
 fails."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

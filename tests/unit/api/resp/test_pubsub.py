@@ -1,7 +1,5 @@
 """Pub/sub on one node behaves as in Redis."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hiredis

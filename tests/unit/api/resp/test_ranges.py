@@ -1,7 +1,5 @@
 """KV.RANGE over a store in memory: its options, its replies with and without values, its rights and its order."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.keyspace import slot_of_name

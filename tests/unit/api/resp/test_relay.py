@@ -1,7 +1,5 @@
 """KV.RELAY runs maintenance commands on other members, and nothing else."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Rights in the Redis protocol: the right that each command needs, and what a refusal reveals."""
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """A user without the right to a command is refused, for every command and in every state of a connection."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

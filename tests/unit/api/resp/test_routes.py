@@ -1,7 +1,5 @@
 """A command takes the same route alone, in a pipeline and in MULTI (`Route`)."""
 
-from __future__ import annotations
-
 import pytest
 from hiredis import ReplyError
 

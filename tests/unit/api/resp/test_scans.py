@@ -1,7 +1,5 @@
 """Scans behind a load balancer, for cluster clients, and for users with few buckets."""
 
-from __future__ import annotations
-
 import re
 from itertools import cycle
 from typing import Any

@@ -1,7 +1,5 @@
 """EVAL and related commands are atomic on one key, sandboxed and bounded."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import time

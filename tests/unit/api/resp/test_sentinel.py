@@ -1,7 +1,5 @@
 """Every node acts as a Redis Sentinel: all name the same ready node as the master, and announce a new master."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.api.resp.commands import ALL_COMMANDS

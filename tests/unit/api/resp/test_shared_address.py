@@ -1,7 +1,5 @@
 """A host's shared address acts as one server, and its workers' own ports do not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """SLOWLOG, MEMORY USAGE, INFO and KV.TOP."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Combining a small collection with a large one reads only the members of the large one that can matter."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.values.collections import members

@@ -1,7 +1,5 @@
 """Aspects of SORT, LCS and geospatial searches that the comparison with Redis cannot cover."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

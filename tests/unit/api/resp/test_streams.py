@@ -1,7 +1,5 @@
 """Streams on several nodes, and with other features. tests/oracle compares single commands with Redis."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

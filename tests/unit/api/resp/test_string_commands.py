@@ -1,7 +1,5 @@
 """The Redis commands on plain string keys."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

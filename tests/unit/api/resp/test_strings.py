@@ -2,8 +2,6 @@
 
 `tests/oracle` compares their replies with those of Redis."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

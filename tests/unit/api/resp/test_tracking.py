@@ -1,7 +1,5 @@
 """A caching client gets an invalidation for every change, through any node, or is told to empty its cache."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The KV.TRANSACT command: conflicts, invalid clauses and rights."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.clusters.transaction_cluster import TransactionCluster

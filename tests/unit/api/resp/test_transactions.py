@@ -1,7 +1,5 @@
 """MULTI and EXEC give the same replies as in Redis."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A write through any node wakes the clients that are blocked on its key, in the order of their arrival."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A simulated cluster with one Redis server on each node, and clients that also receive pushed messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.dynamo.ring.buckets import BucketProperties

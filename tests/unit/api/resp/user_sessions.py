@@ -1,7 +1,5 @@
 """Sessions of example users, and the commands that their rights cover."""
 
-from __future__ import annotations
-
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.data.rights import Need
 from tests.support.protocols.command_examples import example_lines

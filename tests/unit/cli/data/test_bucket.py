@@ -1,7 +1,5 @@
 """`quorate bucket`: property changes that apply immediately, and those that must move data first."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`bucket load` sends blocks of rows from the command line to the replicas."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """CSV with backslash escapes, without a header, or with a key of several columns is read exactly, or flagged."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import io

@@ -1,7 +1,5 @@
 """The documents of DynamoDB's tools give their items and deletes, and ordinary rows are not taken for documents."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 

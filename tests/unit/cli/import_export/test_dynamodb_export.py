@@ -1,7 +1,5 @@
 """A whole export of DynamoDB is read from its folder or manifest, and only if it is complete."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """What an export contains, and how much of it is in memory."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """An import that is interrupted anywhere, and run again, has stored every row, and reported each rejected one once."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

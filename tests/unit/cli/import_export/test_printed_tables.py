@@ -1,7 +1,5 @@
 """A table that a database shell has printed gives the rows of the same CSV file, or is refused with the cause."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The parts of an import from Redis that need no server: its feed, journal, selection, rate and signals."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from types import SimpleNamespace

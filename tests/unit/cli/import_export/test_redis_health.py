@@ -1,7 +1,5 @@
 """The import from Redis asks for no more than Redis has memory for, and stops if Redis loses data."""
 
-from __future__ import annotations
-
 from itertools import count
 from types import SimpleNamespace
 

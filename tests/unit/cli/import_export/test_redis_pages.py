@@ -1,7 +1,5 @@
 """The import from Redis reads lists and streams in pages whose length adapts to the size of their elements."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import hiredis

@@ -1,7 +1,5 @@
 """The import from Redis sends many small keys together, and a large key in parts."""
 
-from __future__ import annotations
-
 from quorate.cli.import_export.redis.copier import KEY_ARGUMENTS_MAX, WritePipeline
 from quorate.cli.import_export.redis.servers import Server
 

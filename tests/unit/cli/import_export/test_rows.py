@@ -1,7 +1,5 @@
 """Rows of import files: no invalid row ends an import, and an import can resume at any row."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """A file gives the same rows however it was saved, or is refused before any row is read."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import json

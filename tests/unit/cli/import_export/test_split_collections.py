@@ -1,7 +1,5 @@
 """An exported collection arrives whole, although its JSON is larger than the cluster's limit for a value."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

@@ -1,7 +1,5 @@
 """Rows for a table become its items, or are refused."""
 
-from __future__ import annotations
-
 import io
 import json
 from contextlib import nullcontext

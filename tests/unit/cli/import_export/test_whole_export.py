@@ -1,7 +1,5 @@
 """The export of a `conflicts=none` bucket, against a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import Callable

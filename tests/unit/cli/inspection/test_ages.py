@@ -1,7 +1,5 @@
 """`quorate status` measures ages by the cluster's clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.cli.inspection.history import history_lines

@@ -1,7 +1,5 @@
 """What `quorate hints`, `quorate status` and `strict` report about unreachable nodes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

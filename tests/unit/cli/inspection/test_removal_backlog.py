@@ -1,7 +1,5 @@
 """`quorate status` reports keys that are overdue for removal."""
 
-from __future__ import annotations
-
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.reports.documents import ClusterDocument
 from tests.support.protocols.partial_replies import typed

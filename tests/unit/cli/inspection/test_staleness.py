@@ -1,7 +1,5 @@
 """`quorate staleness`, and its line in `quorate status`, never claim more freshness than was measured."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

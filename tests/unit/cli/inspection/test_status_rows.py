@@ -1,7 +1,5 @@
 """`quorate status` and `quorate top` show hosts, and workers only on request or when they are in trouble."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 

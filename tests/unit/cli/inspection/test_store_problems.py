@@ -1,7 +1,5 @@
 """`quorate status` reports the problems of a node that is up."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.cli.inspection.problems import problems_of

@@ -1,7 +1,5 @@
 """join, leave, replace, weight, abort, force, transfers, members, ring: against nodes that answer from a script."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

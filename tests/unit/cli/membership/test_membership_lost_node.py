@@ -1,7 +1,5 @@
 """join, leave and related commands survive the death of the contacted node. The nodes answer from a script."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.cli.connections import cluster_link

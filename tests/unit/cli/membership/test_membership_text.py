@@ -1,7 +1,5 @@
 """The text and figures that describe a membership change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.cli.membership import transfers

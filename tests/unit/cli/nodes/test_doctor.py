@@ -1,7 +1,5 @@
 """The human-readable output of `quorate doctor`."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.cli.nodes.start import _print_check

@@ -1,7 +1,5 @@
 """The plan of a local cluster is created once, and then reused."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The options with which a host starts its workers, and the invalid ones that it refuses before starting any."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Users' text stays text in terminals and in suggested commands, and saved files are read as editors show them."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """At 80 columns, the output for 30 nodes with long host names shows problems first, and one line for each node."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A backup of one region, or a merging restore that skips a bucket, may restore only part of a transaction."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The help of `quorate backup` and `quorate relocate` matches what the commands do."""
 
-from __future__ import annotations
-
 from click.testing import CliRunner
 
 from quorate.cli.membership.changes import relocate_command

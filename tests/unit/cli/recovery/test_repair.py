@@ -1,7 +1,5 @@
 """`quorate repair` runs on every node in turn, and reports the result in its output and exit code."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A merging restore skips the buckets that were emptied after the backup."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.cli.recovery.restore_checks import SkippedBuckets

@@ -1,7 +1,5 @@
 """Which bucket properties a restore takes from the backup, and which it leaves as they are in the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A restore applies every setting of the cluster, or reports that it has not."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

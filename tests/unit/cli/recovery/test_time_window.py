@@ -1,7 +1,5 @@
 """The times that `restore --written-between` accepts."""
 
-from __future__ import annotations
-
 import time
 
 import click

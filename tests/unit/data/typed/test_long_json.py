@@ -1,7 +1,5 @@
 """Parsing JSON in steps gives the same result as `json`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from unittest.mock import patch

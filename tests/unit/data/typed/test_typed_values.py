@@ -1,7 +1,5 @@
 """Typed values as JSON: what was read can be written again."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 from zlib import compress

@@ -1,7 +1,5 @@
 """LINSERT writes only the new element, at any position in the list."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

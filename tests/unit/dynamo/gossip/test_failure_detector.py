@@ -1,8 +1,6 @@
 """The failure detector: timeouts raise suspicion, an answer clears it, and a node's own stall counts against no
 peer."""
 
-from __future__ import annotations
-
 import itertools
 
 from quorate.dynamo.gossip.failure_detector import (

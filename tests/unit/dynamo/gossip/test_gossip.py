@@ -1,7 +1,5 @@
 """Gossip: a node's state reaches all members in O(log n) rounds, and the states of non-members are ignored."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -3,8 +3,6 @@
 This happens in the first second of a partition, when packets are dropped and no node has detected that yet.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

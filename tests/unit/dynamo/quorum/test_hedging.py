@@ -1,7 +1,5 @@
 """Hedged reads: when a get asks one more replica, the budgets that limit this, and exact deadlines."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,8 +1,6 @@
 """Reported outcomes are accurate: an acknowledged removal is never undone, and a retried write is never applied
 twice."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -4,8 +4,6 @@ If the operation released its record at the deadline, the replicas would get an 
 it unchecked.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import PeerError

@@ -2,8 +2,6 @@
 not a replica (§4.6).
 """
 
-from __future__ import annotations
-
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.put_plan import PutPlan, next_fallback, plan_put
 from quorate.dynamo.requests import PutResult

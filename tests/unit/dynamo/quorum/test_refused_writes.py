@@ -1,7 +1,5 @@
 """A write that is refused for the key's type or value was never stored, although its coordinator had missed writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.quorum.messages import HintedWrite, Read, Write

@@ -1,7 +1,5 @@
 """A put that restarts under a newer ring while its own commit is in progress."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Sloppy quorums on whole nodes: a put succeeds as long as one node is reachable, and is never lost (§4.6)."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.admission.limit import PEER, Limit

@@ -1,7 +1,5 @@
 """When nodes compare their replicas automatically, what they report about it, and `repair` on one node."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

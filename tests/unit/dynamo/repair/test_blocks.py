@@ -1,7 +1,5 @@
 """Joins and restores move records in blocks, with the same guarantees as single writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A damaged record is removed only once it is certain that no replica has an intact copy."""
 
-from __future__ import annotations
-
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import encode_record

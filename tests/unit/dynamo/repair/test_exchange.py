@@ -1,7 +1,5 @@
 """Exchanges between whole nodes make differing replicas identical. Equal replicas exchange only root hashes."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import StorageError

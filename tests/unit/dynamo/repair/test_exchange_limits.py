@@ -1,8 +1,6 @@
 """Both sides of an exchange respect size and rate limits, write records before sending them, and refuse invalid
 messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import msgspec

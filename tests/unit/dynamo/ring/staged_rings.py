@@ -1,7 +1,5 @@
 """Rings for the tests of transitions."""
 
-from __future__ import annotations
-
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.metadata.placement.create import create_ring

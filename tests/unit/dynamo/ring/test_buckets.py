@@ -1,7 +1,5 @@
 """Bucket settings, and the effective properties that follow from them."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import CallerError

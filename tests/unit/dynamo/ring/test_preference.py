@@ -1,7 +1,5 @@
 """Preference lists on small example rings, and the validation of rings."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

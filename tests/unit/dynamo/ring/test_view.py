@@ -1,7 +1,5 @@
 """On a steady ring in one region, the minimal ring view of `dynamo/` places keys exactly as a full node does."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.ring.buckets import BucketTable

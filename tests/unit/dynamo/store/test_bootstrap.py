@@ -1,7 +1,5 @@
 """A bootstrapping node's "not found" never counts towards a quorum, and the node recovers all its data."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

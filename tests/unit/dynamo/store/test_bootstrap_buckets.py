@@ -1,7 +1,5 @@
 """Bootstraps in clusters whose buckets have different replica counts."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.requests import GetResult, PutResult

@@ -1,7 +1,5 @@
 """The replicas that a bootstrapping node must compare with before it is complete."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -2,8 +2,6 @@
 exactly.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import DamagedRecord, Overloaded

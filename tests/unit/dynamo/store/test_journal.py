@@ -1,7 +1,5 @@
 """The journal makes the cost of a start, and of a repair, independent of the size of the store."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The hash trees of a node, in scripted scenarios. `tests/property/test_trees.py` combines them at random."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

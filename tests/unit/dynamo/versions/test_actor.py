@@ -1,7 +1,5 @@
 """No actor or epoch is issued twice, across restarts, crashes and wiped disks."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Epochs are reserved durably before they are issued, so no incarnation issues one twice."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import Overloaded, StorageError

@@ -1,7 +1,5 @@
 """The hybrid logical clock stays monotonic and causal under any skew and any jump."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The ring's Paxos, one rule at a time: when replies may leave, which votes count, and which rings are adopted."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Voters that have lost their disks, one rule at a time: which must abstain, and how a new cluster starts to vote."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.metadata.paxos import protocol as rc

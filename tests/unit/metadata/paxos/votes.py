@@ -1,7 +1,5 @@
 """Voters and votes for the tests of consensus on the ring."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.metadata.paxos import protocol as rc

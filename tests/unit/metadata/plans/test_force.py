@@ -1,7 +1,5 @@
 """Ring changes outside ordinary plans: a member's new address, and a ring that an operator forces."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A whole region joins or leaves in a single plan."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Which buckets could lose acknowledged writes if one host is lost, and the advice that the operator gets."""
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketSettings, BucketTable

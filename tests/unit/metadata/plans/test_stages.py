@@ -1,7 +1,5 @@
 """Plans and their stages on small example rings, and the races that the stages prevent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import combinations
 

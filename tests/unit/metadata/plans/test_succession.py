@@ -1,7 +1,5 @@
 """How metadata changes: a bucket's n, r and w change only through a plan, and more hosts raise the default n."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

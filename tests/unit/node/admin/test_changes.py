@@ -1,7 +1,5 @@
 """Every node has the cluster's users, and no change of members or buckets loses them."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

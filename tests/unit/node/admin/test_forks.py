@@ -1,7 +1,5 @@
 """Which decisions survive when two forked rings are reconciled."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

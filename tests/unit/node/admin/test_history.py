@@ -1,7 +1,5 @@
 """Nodes write a mark each second, follow no wrong clock, and keep the history's key among the ring's secrets."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

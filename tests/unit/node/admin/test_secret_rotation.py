@@ -1,7 +1,5 @@
 """Rotating the cluster's secrets: the two decisions, the nodes that they wait for, and those that get no new secret."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Buckets are converted to or from `conflicts=none` while they hold data and writes are under way."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

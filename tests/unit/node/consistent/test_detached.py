@@ -1,8 +1,6 @@
 """Detached copies of the stores (`server.cluster.detaching`) were taken at different times, so their registers may
 differ."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,8 +1,6 @@
 """A node retries a forwarded register write if the proposer fails. The write is applied once, and gets its original
 reply."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

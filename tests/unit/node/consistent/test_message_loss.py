@@ -1,7 +1,5 @@
 """Rare interleavings of proposers in `conflicts=none` buckets, scripted by dropping single messages."""
 
-from __future__ import annotations
-
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult

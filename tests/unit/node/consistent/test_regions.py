@@ -1,7 +1,5 @@
 """conflicts=none buckets in several regions: non-voting copies, and regions that come, go or are lost."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Buckets without conflicts on a small cluster: each key is one register, decided by a majority of its replicas."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

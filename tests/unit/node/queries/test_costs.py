@@ -1,7 +1,5 @@
 """Listings, index queries and the expiry of items ask only the members that they need."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

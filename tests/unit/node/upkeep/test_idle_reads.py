@@ -1,7 +1,5 @@
 """Background tasks read only the records that are due. Only the weekly scrub reads the whole store."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Changes to a busy collection's pages are logged as patches. Only pages that are not replaced soon are stored."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """The pages of a key belong to the bucket epoch that a request names."""
 
-from __future__ import annotations
-
 from quorate.base.keyspace import ALL_BUCKETS, split_storage_key, stored_bucket
 from tests.support.clusters.membership_cluster import MembershipCluster
 

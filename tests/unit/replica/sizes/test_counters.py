@@ -1,7 +1,5 @@
 """Nodes know their sizes without reading records, whatever has happened to them."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

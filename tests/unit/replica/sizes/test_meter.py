@@ -1,7 +1,5 @@
 """The records of usual commands are measured without decoding, and with the same result."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.replica.sizes.meter import DELETED, NEVER, Meter, earliest_expiry_ms

@@ -1,7 +1,5 @@
 """Examples of the timestamps that record tombstone collections."""
 
-from __future__ import annotations
-
 from quorate.replica.tombstones.stamps import CollectionStamps, make_stamp, time_of
 
 LAST_MEMBER_NUMBER = 2

@@ -1,7 +1,5 @@
 """Nodes that write parts of a backup."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Whether a backup still has every acknowledged write if the parts of some nodes are missing."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

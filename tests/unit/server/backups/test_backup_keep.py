@@ -1,7 +1,5 @@
 """`--keep` counts only good backups, wherever the parts are, and every failure reaches the command."""
 
-from __future__ import annotations
-
 import errno
 import os
 import queue

@@ -1,7 +1,5 @@
 """One node's part of a backup on a real disk: shared files, detected damage, and pruning."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reading the parts of a backup together: records, hints that are the only copy, one bucket, and damaged copies."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

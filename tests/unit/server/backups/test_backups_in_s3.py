@@ -1,7 +1,5 @@
 """Backups in object storage, tested on an in-memory object store. tests/integration uses a real S3 server."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from functools import partial

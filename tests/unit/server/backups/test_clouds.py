@@ -1,7 +1,5 @@
 """Which environment variables allow a cloud's client to be created. These tests create no client."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import CallerError

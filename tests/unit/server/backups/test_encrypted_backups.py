@@ -1,7 +1,5 @@
 """Encrypted backups, in a folder and in an in-memory object store."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

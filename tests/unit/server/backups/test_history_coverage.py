@@ -1,7 +1,5 @@
 """A history covers a second only if enough nodes have an unbroken route to it."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

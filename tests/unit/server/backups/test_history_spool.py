@@ -1,7 +1,5 @@
 """A store's logs become segments, which replay to the store as it was at each mark. Lost writes leave a gap."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """The real S3 library against a server on loopback that requires checksums, refuses them, or retains objects."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """How many requests candidates send, and that these still reach every node in time."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The cluster's secrets: how a ring stores them, which nodes receive them, and which ones a member uses."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -5,8 +5,6 @@ The last test runs the rules on three hosts that stop, start and lose their disk
 time, and checks that there are never two clusters on their disks.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import Any

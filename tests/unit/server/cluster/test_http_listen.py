@@ -1,7 +1,5 @@
 """The address on which a node listens for HTTP, with and without the setting."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

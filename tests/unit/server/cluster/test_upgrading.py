@@ -1,7 +1,5 @@
 """An older data directory is migrated whole, also after an interruption; newer data is refused untouched."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

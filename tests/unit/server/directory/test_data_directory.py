@@ -1,7 +1,5 @@
 """A data directory never changes its owner, and no failure of its disk makes the node lose its identity."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

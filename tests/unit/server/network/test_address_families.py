@@ -1,7 +1,5 @@
 """One port serves IPv4 and IPv6."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

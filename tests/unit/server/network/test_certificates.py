@@ -1,7 +1,5 @@
 """A node validates its certificate for clients before use, and keeps the old one if a new one is invalid."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

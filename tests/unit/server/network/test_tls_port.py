@@ -1,7 +1,5 @@
 """A port that distinguishes clients with TLS from those without: which are served, and which time out."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Disk space follows the live data of a real RocksDB store."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Fault injection: the requests that a node forwards to its supervisor, and the supervisor's actions."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node's output never blocks it, and each line is written whole or not at all."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import logging

@@ -1,7 +1,5 @@
 """A node refuses writes before RocksDB would block its event loop, and goes on serving reads."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Beyond loopback, a node needs a password and a secret, and for its clients TLS or `allow_clear_text`."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Which entry of `--peers` is this machine, and which addresses follow from it."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

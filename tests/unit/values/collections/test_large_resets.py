@@ -1,7 +1,5 @@
 """A counter reset stores its markers in a tree if they would not fit into the record."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX

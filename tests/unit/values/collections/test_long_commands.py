@@ -1,7 +1,5 @@
 """Commands on many members of a collection: they give the usual results, and work in short turns of the event loop."""
 
-from __future__ import annotations
-
 import gc
 
 import hiredis

@@ -1,7 +1,5 @@
 """Large collections in a cluster: commands, cost, repair, membership changes, conversion and the removal of pages."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Resetting or expiring many counters of another node takes short steps, and every increment still counts once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Work that depends on a collection's size or history takes short turns of the event loop too."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Two coordinators make the same change concurrently. Once each sees the other's write, it may correct its reply."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.hyperloglog import registers_of

@@ -1,7 +1,5 @@
 """The fast path of `current_key_epoch` for usual collections gives the same result as the full rules."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,8 +1,6 @@
 """Garbage collection matches what readers see: a hidden sibling is removed with the value that hides it, never
 earlier."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS

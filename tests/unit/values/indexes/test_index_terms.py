@@ -1,7 +1,5 @@
 """Terms sort as their values do, and any stored value can be indexed."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

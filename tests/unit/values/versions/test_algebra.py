@@ -1,7 +1,5 @@
 """Examples of the record algebra, and the guarantees of each function."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.limits import ENDED_MAX

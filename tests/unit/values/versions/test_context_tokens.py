@@ -1,7 +1,5 @@
 """Context tokens round-trip, and invalid tokens are refused with advice."""
 
-from __future__ import annotations
-
 import string
 import zlib
 from binascii import b2a_base64

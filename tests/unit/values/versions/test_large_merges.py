@@ -1,7 +1,5 @@
 """Merging only the differences of two large collections gives the same result as a full merge."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

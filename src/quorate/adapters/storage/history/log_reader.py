@@ -7,8 +7,6 @@ The reader syncs a log before it reads it, so a power cut cannot undo a batch th
 checksums, which would be slow in Python. Records have their own, and sequence numbers reveal a missing batch.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import struct

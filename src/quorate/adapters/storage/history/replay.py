@@ -4,8 +4,6 @@ A segment is a RocksDB table file, because that provides zstd and checksums with
 four times the processor time.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping

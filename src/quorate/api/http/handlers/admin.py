@@ -1,7 +1,5 @@
 """Runs the operators' calls (`interface.calls`) for HTTP requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from aiohttp import web

@@ -1,7 +1,5 @@
 """Handlers for the properties of buckets, and for listing their keys."""
 
-from __future__ import annotations
-
 from functools import partial, reduce
 from operator import or_
 from typing import Annotated, Any, Literal

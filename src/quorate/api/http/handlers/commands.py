@@ -4,8 +4,6 @@ Each request opens a connection to the node's Redis server in memory, logged in 
 and the audit log apply exactly as they do on the Redis port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -8,8 +8,6 @@ the next attempt requires that value to be unchanged.
 A write whose conditions are not met gets a 412 with the current value, which saves the client a read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

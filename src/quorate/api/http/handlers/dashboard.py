@@ -7,8 +7,6 @@ The files are plain HTML, CSS and ES modules without a build step, so the page w
 exactly what runs. It polls the public HTTP API once a second while it is visible.
 """
 
-from __future__ import annotations
-
 from aiohttp import web
 
 from quorate.api.http.call import Call

@@ -5,8 +5,6 @@ Changes of different elements never conflict, so they need no context. `retries`
 taking effect twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

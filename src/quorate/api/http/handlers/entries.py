@@ -3,8 +3,6 @@
 The key is a query parameter, because browsers cannot send the path segments `.` and `..`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The handler for the dashboard's edits. Each edit says what its user has seen, and is refused if the key differs."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated, Literal
 

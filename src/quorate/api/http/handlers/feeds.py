@@ -1,7 +1,5 @@
 """Handlers for change feeds, which are read page by page as JSON, or as a stream of server-sent events."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

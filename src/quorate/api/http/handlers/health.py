@@ -7,8 +7,6 @@ disk. Readiness shows whether clients should use this node.
 At a host's shared address, readiness and metrics cover all its workers.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

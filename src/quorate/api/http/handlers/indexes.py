@@ -1,7 +1,5 @@
 """Handlers that create, drop and query secondary indexes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -4,8 +4,6 @@ The dashboard may contact only the node that served it. So that node passes requ
 that are cut off from it, with the caller's credentials.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, Final, cast
 from urllib.parse import quote

@@ -5,8 +5,6 @@ derived from the request and the ring, so nothing is stored in between, and any 
 no plans for repair, abort and force, so this module makes them.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -9,8 +9,6 @@ Values are untrusted, and are served from the dashboard's origin. So browsers ar
 their type.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from email.utils import formatdate
 from functools import lru_cache

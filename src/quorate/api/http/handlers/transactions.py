@@ -1,7 +1,5 @@
 """The handler for transactions, which check conditions and write keys of `conflicts=none` buckets atomically."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated
 

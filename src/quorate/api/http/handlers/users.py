@@ -1,7 +1,5 @@
 """Handlers that list the users, name the caller, and make a browser forget its password."""
 
-from __future__ import annotations
-
 import msgspec
 from aiohttp import web
 from msgspec.structs import asdict

@@ -7,8 +7,6 @@ Writes can have conditions in `conflicts=none` buckets (`conditions`). If-Modifi
 can be written in one second, and a cache would keep the first.
 """
 
-from __future__ import annotations
-
 import secrets
 from hashlib import blake2b
 from urllib.parse import quote

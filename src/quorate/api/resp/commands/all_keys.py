@@ -6,8 +6,6 @@ FLUSHDB deletes every bucket of the database that the user may write. Otherwise 
 could not be flushed, because its keys are in the bucket `shop`. It spares DynamoDB's tables, which KEYS does not list.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Commands on the bits of strings: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD."""
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Iterator

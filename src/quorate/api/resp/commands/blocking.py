@@ -3,8 +3,6 @@
 `api.resp.blocked` does the waiting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import isfinite
 from typing import Final

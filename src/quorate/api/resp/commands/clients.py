@@ -5,8 +5,6 @@ It covers this node's clients, its host's at a shared address, and those of all 
 With CLIENT TRACKING, clients keep caches of their own (`api.resp.tracking`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Builds the commands that several collection types share, such as HLEN, SCARD and ZCARD. `kind` selects the type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

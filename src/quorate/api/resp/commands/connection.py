@@ -4,8 +4,6 @@ After a failed SELECT, the connection refuses all commands until a valid SELECT 
 pipelined behind it would run in the wrong database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

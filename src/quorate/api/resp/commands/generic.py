@@ -1,7 +1,5 @@
 """Commands on keys of any type: EXISTS, TYPE, DEL, COPY, RENAME, SORT, DUMP, RESTORE and OBJECT."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

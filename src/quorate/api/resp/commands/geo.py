@@ -1,7 +1,5 @@
 """Geospatial commands: GEOADD, GEOSEARCH and their variants."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Commands on hashes, and on the TTLs of their fields."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import ceil

@@ -1,7 +1,5 @@
 """Commands with which clients and tools inspect the server, such as COMMAND, CONFIG, SLOWLOG and MEMORY USAGE."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Commands on lists. The blocking ones are in `blocking`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

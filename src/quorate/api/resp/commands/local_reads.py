@@ -9,8 +9,6 @@ These reads stay consistent:
 - Reads that block.
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
 
 from quorate.api.resp.call import Call, handler_of

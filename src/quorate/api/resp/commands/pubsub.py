@@ -5,8 +5,6 @@ Sharded channels have their own namespace, and otherwise work the same, because 
 PUBLISH waits for the earlier writes of its connection, so a subscriber that reacts to a message can read them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

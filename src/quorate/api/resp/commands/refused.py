@@ -3,8 +3,6 @@
 The manual's table of missing commands is generated from these texts.
 """
 
-from __future__ import annotations
-
 from quorate.api.resp import replies
 
 _COMMANDS_BY_REASON: dict[str, str] = {

@@ -4,8 +4,6 @@ A script is the body of a transaction (`data.transactions`), or of a batch on on
 may run several times, and only the last run counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Commands on sets."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

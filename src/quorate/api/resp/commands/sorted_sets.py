@@ -1,7 +1,5 @@
 """Commands on sorted sets: single members, pops, ranges (ZRANGE) and combinations (ZUNION)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import partial

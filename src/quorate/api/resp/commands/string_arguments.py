@@ -1,7 +1,5 @@
 """Parses the arguments of SET, DELEX and the increments, for `strings` and for their fast path (`plain`)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from xxhash import xxh3_64_hexdigest

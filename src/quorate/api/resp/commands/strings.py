@@ -1,7 +1,5 @@
 """Commands on strings and counters: GET, SET, INCR and their variants."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -9,8 +9,6 @@ Queuing a command that its bucket can never accept aborts the batch (`bucket_ref
 Clients often pipeline a whole transaction. So after a refused MULTI, commands are still queued, but never run.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.resp import replies

@@ -1,8 +1,6 @@
 """The messages that a client's node and the leader exchange to run commands at the leader: a `Program` and its result
 (see `programs`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

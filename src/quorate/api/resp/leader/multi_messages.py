@@ -1,7 +1,5 @@
 """The PUBLISH commands that are part of a MULTI's transaction, so that they are sent in the order of the commits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Turns the publications of the writes that this node runs as a leader into messages for the subscribers' nodes."""
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.api.resp.listener import RespListener

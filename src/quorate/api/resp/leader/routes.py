@@ -9,8 +9,6 @@ Any other command on `conflicts=none` keys travels without a sequence, unless it
   of members, a counter or a TTL joins a batch if it is likely to have company there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Sends a call of a script or function to the leader of its keys. Only its digest or name travels."""
 
-from __future__ import annotations
-
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.messages import Program, Ran

@@ -6,8 +6,6 @@ client's node then runs it normally to get the error.
 As ordinary programs, pipelined SETs and GETs of nine keys need 27% and 61% more function calls on three nodes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -10,8 +10,6 @@ Rejected: sending the commands side by side, even with timestamps in their order
 second round could reorder them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ that began after the later one was sent. So if a read finds a write that may be 
 again. A version that was found before they were sent needs no further pass. Each command then runs on its last result.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from itertools import islice

@@ -4,8 +4,6 @@ The coordinator refuses a put that could overtake the one before it (`node.avail
 Those wait until the earlier puts have ended, and then begin a new run.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import Final, cast

@@ -4,8 +4,6 @@ A plan gives a database another group, and so another master, while the former o
 any database, so the switch can wait. It does not wait for a master that has failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

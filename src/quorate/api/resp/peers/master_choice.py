@@ -9,8 +9,6 @@ n2, until n2 hands the role back (`master_return`).
 Claims need neither a vote nor a disk. While nodes disagree, no data is at risk, because any node serves any key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple

@@ -11,8 +11,6 @@ makes the switch, because only it knows when none of its clients' commands is ru
 It takes the same steps for a node that waits to switch a name after a plan (`former_masters`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

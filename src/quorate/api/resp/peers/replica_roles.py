@@ -5,8 +5,6 @@ is `slave`, and any node must stay usable without Sentinel. So before a Sentinel
 client's host. The node then reports `slave` on that host's next connections. It still accepts their writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ A node probes a group only after a client has asked for it, and only if it has S
 master. A database's name gets events only once a client has used it, because ioredis reconnects at any name's switch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -5,8 +5,6 @@ Questions about clients, subscribers and scripts go straight to the other worker
 must outlive a worker, so the supervisor keeps them (`server.host.ledger`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

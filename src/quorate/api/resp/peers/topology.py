@@ -12,8 +12,6 @@ Nodes never reply MOVED, since any node serves any key, and redirects could loop
 reachable.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from quorate.base.databases import BUCKETS

@@ -1,7 +1,5 @@
 """The operations of Lua's library `bit`, which Redis offers to scripts. Lua 5.1 has no bitwise operators."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _UINT32_MASK: Final = (1 << 32) - 1

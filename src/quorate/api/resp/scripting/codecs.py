@@ -5,8 +5,6 @@ other input. This code runs in Python, where Lua does not enforce a script's tim
 itself.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from array import array

@@ -3,8 +3,6 @@
 Publishing new scripts is not enough: a worker may have started later, or get EVALSHA before the publication.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -5,8 +5,6 @@ A node caches them for `_CACHE_LEASE_MS`. A change waits that long before it rep
 code.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from math import inf

@@ -8,8 +8,6 @@ Lua state, and pauses regularly for other requests. That run has a thread of its
 Short commands run on the script's thread too, because a thread switch costs as much as such a command.
 """
 
-from __future__ import annotations
-
 import gc
 import hashlib
 import weakref

@@ -4,8 +4,6 @@ Lua 5.1 cannot yield from a hook or inside `pcall`. So the script gets a thread,
 thread and the event loop never run at the same time.
 """
 
-from __future__ import annotations
-
 import gc
 import threading
 from collections.abc import Callable

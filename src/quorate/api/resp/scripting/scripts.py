@@ -7,8 +7,6 @@ A node also publishes new scripts to the others, best effort, since a client may
 it through another. The others compile it only when a client runs it.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum, auto
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Refuses or rewrites scripts that would crash Lua 5.1, or take it quadratic time to compile."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import chain, islice

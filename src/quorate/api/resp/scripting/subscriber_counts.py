@@ -5,8 +5,6 @@ all such channels. There is no third run, because a script may make up new chann
 nothing between two runs, so its next run finds the counts in the node's cache (`leader.runner`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 

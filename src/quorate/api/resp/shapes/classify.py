@@ -1,7 +1,5 @@
 """Finds the shape of a MULTI, which decides how it runs in always-writable buckets."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from quorate.api.resp.command import BLOCKING, Command

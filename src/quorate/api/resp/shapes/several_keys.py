@@ -1,7 +1,5 @@
 """Runs a MULTI that only overwrites several always-writable keys, or only reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What the listener needs of a connection. It is separate because the connection imports the listener."""
 
-from __future__ import annotations
-
 import asyncio
 
 from quorate.api.resp.traffic.flow_control import FlowControl

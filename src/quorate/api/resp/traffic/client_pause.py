@@ -9,8 +9,6 @@ two. So a close counts as leaving only if the client's library is known to resen
 switches and the input came before the switch or crossed it. `api.client_presence` judges every other close.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol, cast

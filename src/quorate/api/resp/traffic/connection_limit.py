@@ -4,8 +4,6 @@ At the limit, the oldest unauthenticated connection makes room, so idle stranger
 admin ports have a limit of their own, and neither side evicts connections of the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.api.resp.traffic.client import Client

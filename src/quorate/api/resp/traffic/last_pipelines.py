@@ -8,8 +8,6 @@ ignores all further input. The client can safely resend that input to another no
 A client that sends without waiting for replies may never fall silent. It is stopped between two commands.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any, Final, cast

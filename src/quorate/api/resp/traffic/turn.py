@@ -1,7 +1,5 @@
 """A Redis connection's place in the queue (`base.admission.fair_queue`): its weight, and how long it may wait."""
 
-from __future__ import annotations
-
 from quorate.api.client_presence import WAIT_MS
 from quorate.api.resp.options import TimeoutPassed, parse_time_limit
 from quorate.api.resp.parser import held_bytes_of

@@ -7,8 +7,6 @@ A thread reads the notices, so that they never pile up in Redis. It also keeps s
 order: a write that ended before one PING was sent is announced before the reply to the next.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

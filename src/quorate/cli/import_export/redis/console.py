@@ -1,7 +1,5 @@
 """The terminal of an import from Redis: its progress line, and the events that end it."""
 
-from __future__ import annotations
-
 import io
 import os
 import signal

@@ -6,8 +6,6 @@ DUMP and replication are not used: they need a parser for every version of RDB, 
 A HyperLogLog is a string in Redis. Quorate hashes elements as Redis does, so the registers can be copied.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import zlib

@@ -4,8 +4,6 @@ A key is recorded before it is written, and gets the state of its copy afterward
 its own copies, without touching keys that clients have written.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby

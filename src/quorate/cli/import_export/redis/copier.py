@@ -1,7 +1,5 @@
 """Copy and compare batches of keys. A copy starts by replacing the key, so it can be repeated after any failure."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

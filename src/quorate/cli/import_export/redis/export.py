@@ -4,8 +4,6 @@ The comparison copies a differing key again, which also completes a copy that wa
 no cursor, which a node might have dropped by then: it lists all names again, and skips those that Redis has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

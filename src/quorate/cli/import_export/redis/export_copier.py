@@ -1,7 +1,5 @@
 """Copies batches of keys from Quorate to one shard of Redis, and compares them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ A key is recorded before it is written, and gets the fingerprint of its copy aft
 copy, the fingerprint no longer matches. The journal is an SQLite file, because the names may not fit into memory.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Iterator, Mapping

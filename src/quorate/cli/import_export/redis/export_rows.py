@@ -3,8 +3,6 @@
 That costs the nodes a fraction of a read for each key. A row is only compared: a key that differs is read again.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -10,8 +10,6 @@ is still in a `ChangeFeed`. A change that has no notice is found in another way:
 So the end needs no pass over all keys. Redis's DUMP and replication are rejected in `contents`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing

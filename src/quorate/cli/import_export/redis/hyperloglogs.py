@@ -1,7 +1,5 @@
 """Converts between a HyperLogLog's registers and the string in which Redis stores them."""
 
-from __future__ import annotations
-
 import re
 
 from quorate.base.hyperloglog import REGISTER_COUNT, REGISTER_MAX

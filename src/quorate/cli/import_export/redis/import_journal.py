@@ -1,7 +1,5 @@
 """The journal of an import from Redis: how far its copy has come, and in a second file what it has written."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager

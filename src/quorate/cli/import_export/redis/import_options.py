@@ -1,7 +1,5 @@
 """The options of an import from Redis: which keys it copies, how fast, and what it may replace."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The outcome of an import from Redis: its totals, its rejected keys and its function libraries."""
 
-from __future__ import annotations
-
 import json
 from typing import IO
 

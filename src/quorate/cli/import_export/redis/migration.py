@@ -6,8 +6,6 @@ comparison reports refused keys, so every run tries such keys again.
 With `--follow`, `follower` replaces these passes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Makes given keys in Quorate equal to those in Redis, and verifies them. It leaves keys that clients have written."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The state that the passes of one import from Redis share, with or without `--follow`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

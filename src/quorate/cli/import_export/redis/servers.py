@@ -3,8 +3,6 @@
 `pages` reads a collection in pages of about the same number of bytes, whatever the size of its elements.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

@@ -5,8 +5,6 @@ the import sizes its requests by the free memory, and stops at the first evictio
 key for deleted, and delete its copy.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

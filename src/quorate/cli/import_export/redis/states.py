@@ -1,7 +1,5 @@
 """Summarises what a server holds under a key, to compare it with the other server or with an earlier copy."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """The commands that rebuild a stream, with its groups, consumers and pending entries."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from functools import partial

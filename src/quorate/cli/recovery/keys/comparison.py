@@ -4,8 +4,6 @@ First the keys that may differ are collected: from their names, from the history
 sides. Then each is read from the backups and the cluster, and `rules` decides.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future

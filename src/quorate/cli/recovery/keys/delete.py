@@ -1,7 +1,5 @@
 """`delete`: remove one key, or a selection of keys."""
 
-from __future__ import annotations
-
 import click
 
 from quorate.cli.common.options import timeout_option, yes_option

@@ -1,7 +1,5 @@
 """`diff`: print what a restore of the same selection would change, with the values."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Any, Final

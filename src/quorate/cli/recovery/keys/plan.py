@@ -1,7 +1,5 @@
 """Stores what a restore does with each selected key. A bucket's keys may not fit in memory."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Iterator

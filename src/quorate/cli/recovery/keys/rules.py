@@ -4,8 +4,6 @@ With a history, a window selects the keys that differ between its ends. Without 
 write is known, and a string's TTL in an always-writable bucket changes without a write, and so without a time.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Prints the totals of a restore of single keys. Each selected key is restored, deleted, equal, expired or left."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Replaces the placeholders in parsed expressions, and refuses expressions that are invalid for any item."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final

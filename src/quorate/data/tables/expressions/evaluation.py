@@ -1,7 +1,5 @@
 """Evaluates conditions and projections on an item. Their placeholders must already be replaced (`binding`)."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice

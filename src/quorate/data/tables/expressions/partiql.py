@@ -4,8 +4,6 @@ Literals and `?` parameters become constants during parsing. The caller bounds t
 bounds its nesting and its operators.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple

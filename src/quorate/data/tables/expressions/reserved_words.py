@@ -1,7 +1,5 @@
 """The words that an expression cannot use as attribute names, as the DynamoDB Developer Guide lists them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _WORDS: Final = """

@@ -5,8 +5,6 @@ The parser does not use a parser generator, because its errors must quote the ne
 errors do.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

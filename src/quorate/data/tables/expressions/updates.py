@@ -1,7 +1,5 @@
 """Applies the actions of an update. All operands, and all indexes in lists, refer to the item before the update."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from copy import copy
 from typing import Any, Final

@@ -3,8 +3,6 @@
 A function that may touch many entries is a generator, and other requests run between its steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final, overload

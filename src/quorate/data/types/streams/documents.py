@@ -1,7 +1,5 @@
 """Converts a whole stream, with its groups, to and from a JSON document."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Any, Final
 

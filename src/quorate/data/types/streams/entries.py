@@ -1,7 +1,5 @@
 """Adding, deleting and trimming the entries of a stream."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

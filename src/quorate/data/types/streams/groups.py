@@ -3,8 +3,6 @@
 Unless a function says otherwise, the caller has checked that the group exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple

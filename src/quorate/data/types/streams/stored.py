@@ -11,8 +11,6 @@ An id has 16 bytes, big-endian. A group's or consumer's name has a length prefix
 MessagePack arrays. Counts are not stored, but computed as the distance between two names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, cast
 

@@ -1,8 +1,6 @@
 """Puts the entries of an XREADGROUP back into their consumer group, if the client disconnected before receiving
 them."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 

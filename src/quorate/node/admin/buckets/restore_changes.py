@@ -1,7 +1,5 @@
 """Starts, stages, finishes and aborts restores of whole buckets. Each step is a ring change (`metadata.restores`)."""
 
-from __future__ import annotations
-
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_18

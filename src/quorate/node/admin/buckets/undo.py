@@ -4,8 +4,6 @@ Pruning is a ring change, so all replicas keep the keys, or none. A node that pr
 rollback return part of a bucket.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from math import inf

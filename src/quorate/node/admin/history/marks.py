@@ -15,8 +15,6 @@ Invariants:
 Rejected: cutting by the records' timestamps. Intents, tails, hints and pages have none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """The messages of the history."""
 
-from __future__ import annotations
-
 from quorate.base.ranges import Body, Count
 from quorate.net.checks import Checks
 from quorate.net.messages import PeerMessage

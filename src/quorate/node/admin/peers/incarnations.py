@@ -19,8 +19,6 @@ One case goes undetected: two members are restored from copies that have been co
 member is up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Annotated, Final

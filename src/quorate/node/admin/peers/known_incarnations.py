@@ -20,8 +20,6 @@ and copies its data from the other replicas before it answers reads.
 The store saves its own incarnation before it creates an actor id, and a peer's before it handles that peer's messages.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

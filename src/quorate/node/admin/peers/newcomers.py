@@ -9,8 +9,6 @@ that knows it. It accepts a ring from a newcomer only if it cannot reach such a 
 been away so long that newcomers have replaced all the members that it knows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ writes that share its connection.
 Scripts and the cursors of scans travel this way. Clients' messages use `node.queries.channels`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX

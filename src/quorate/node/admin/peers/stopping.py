@@ -5,8 +5,6 @@ peers to use other replicas, and then probes them. Messages arrive in order, so 
 requests that it forwarded have arrived too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

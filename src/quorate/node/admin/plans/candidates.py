@@ -10,8 +10,6 @@ another host is unreachable too, the network may be split, and an operator must 
 ever both connect, the members refuse one of them (`node.admin.peers.known_incarnations`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -14,8 +14,6 @@ Records that may hold half a transaction must stay on the node, so it does not w
 (`replica.registers.withheld`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -18,8 +18,6 @@ If members have lost their disks, moving data could expose a half-applied transa
 the next stage (`node.consistent.transactions.emptied_check`).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Builds the reports for `quorate members`, and for `quorate transfers` (the progress of a ring change)."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from msgspec import UNSET

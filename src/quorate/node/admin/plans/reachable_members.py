@@ -4,8 +4,6 @@ An operator who declares a member lost may have mistyped its name, or may be on 
 probe from one node is not enough, because only that node's link to the member may be down.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

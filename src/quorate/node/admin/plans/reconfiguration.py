@@ -6,8 +6,6 @@ shown. The module `driver` then moves the plan through its stages. `force` remov
 majority.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

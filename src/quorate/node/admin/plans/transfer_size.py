@@ -3,8 +3,6 @@
 The planning node's own store is no guide: with `placement=together`, most nodes store nothing of a bucket.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final

@@ -5,8 +5,6 @@ reconnect after a partition would be overdue immediately. A change of members re
 are at least one delay apart, and `quorate abort` is not overruled immediately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each *guard* returns the reason why acting could make things worse, or "".
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple

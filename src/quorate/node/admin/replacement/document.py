@@ -1,7 +1,5 @@
 """Explains the decision to operators, for `quorate status`, `quorate auto-replace` and the dashboard."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from math import ceil
 

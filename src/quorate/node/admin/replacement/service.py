@@ -4,8 +4,6 @@ Every member measures silence, and adds it to its status report. The connected m
 the reports, and proposes. If two members do, Paxos admits one plan. A healthy cluster sends no messages for this.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Groups the waiting nodes into hosts, and keeps the ring's list of spares."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

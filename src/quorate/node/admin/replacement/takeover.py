@@ -1,7 +1,5 @@
 """Chooses who takes over a dead host's data: a waiting host, or the remaining ones. It does no IO."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Gathers the usage, hot keys, large keys, slow commands and history of all members (`interface.reports.activity`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -8,8 +8,6 @@ was asked adds the figures. They come from counters (`replica.sizes`), except in
 - A bucket is small and has TTLs. Reading it is cheap, and shows an expiry at once.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Collects the state of the cluster from the reports of its members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, Protocol
 

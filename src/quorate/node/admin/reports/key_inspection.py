@@ -4,8 +4,6 @@ It only reads, so it repairs nothing. Every connected member is asked whether it
 send to fallbacks. Only those that have one are then asked for which replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

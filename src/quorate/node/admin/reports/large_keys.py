@@ -5,8 +5,6 @@ any size. A background search of the disk finds the others, but only after an op
 the partitions of which this node is the first reachable replica.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import groupby
 from typing import Final

@@ -1,7 +1,5 @@
 """Reports the links' backlogs, and the pairs of nodes whose connection keeps breaking."""
 
-from __future__ import annotations
-
 from quorate.interface.reports.documents import LinkStatus, MemberStatus, UnstablePair
 from quorate.interface.reports.node_report import LinkReport
 from quorate.node.common.context import NodeContext

@@ -1,7 +1,5 @@
 """The messages that collect reports from all members."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta

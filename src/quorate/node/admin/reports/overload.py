@@ -1,7 +1,5 @@
 """Turns the periods of a node's `OverloadMeter` into its `OverloadReport`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -9,8 +9,6 @@ together. Suspected peers do not make it unready either, because under overload 
 to time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

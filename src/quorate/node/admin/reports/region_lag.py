@@ -5,8 +5,6 @@ delay is the time until a region confirms a write, minus the confirmation's retu
 It is at least the age of the oldest unconfirmed write, so it keeps growing when confirmations stop.
 """
 
-from __future__ import annotations
-
 from msgspec import UNSET
 
 from quorate.dynamo.ring.buckets import BucketProperties

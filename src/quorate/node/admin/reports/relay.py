@@ -1,7 +1,5 @@
 """Carries operators' commands and their replies between members, so that one reachable client port is enough."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Turns the counts of users, quotas and sizes into the documents of `interface.reports.usage`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping
 from heapq import nlargest

@@ -4,8 +4,6 @@ Coordinating the change here would cost a third round trip between regions, to g
 have reached the replica is not sent again, because a delayed copy could undo a later change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

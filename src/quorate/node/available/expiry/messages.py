@@ -1,7 +1,5 @@
 """The message that forwards a change of a TTL."""
 
-from __future__ import annotations
-
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.interface.store import ExpiryRequest
 from quorate.net.messages import PeerRequest

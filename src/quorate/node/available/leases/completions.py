@@ -1,8 +1,6 @@
 """Stores *completion records*, which list what recent pops returned, on a majority of replicas
 (`values.crdt.takes`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

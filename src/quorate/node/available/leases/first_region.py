@@ -9,8 +9,6 @@ Requiring a majority in every region would let one isolated region stop the othe
 region would not work either: it would miss the client's own writes, and could race with appends in the client's region.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -5,8 +5,6 @@ Before the write, it sends the data in a *prepare* to the client's node, the *or
 *completion record* (`values.crdt.takes`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

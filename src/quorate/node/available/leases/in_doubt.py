@@ -5,8 +5,6 @@ reads from the *completion records* what other clients have received, and return
 (`values.crdt.takes`). Every step is idempotent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

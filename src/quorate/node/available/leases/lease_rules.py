@@ -9,8 +9,6 @@ A *read-and-reset* is a GETSET of a counter. It also needs a majority. With seve
 write, and tried again once the key's first region has granted a lease (`node.available.leases.first_region`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.failure import Failure

@@ -3,8 +3,6 @@
 The *origin node* is the client's node. A *completion record* lists the data that a command took (`values.crdt.takes`).
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -14,8 +14,6 @@ Locks exist only in memory. A request that has to wait is retried by the node th
 the request instead, the coordinator would seem slow, and other nodes would choose another one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -13,8 +13,6 @@ The origin node also refuses a prepare if its client has disconnected, so nothin
 be gone.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Final

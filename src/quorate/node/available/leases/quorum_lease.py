@@ -10,8 +10,6 @@ node took it over meanwhile.
 Without a majority there is no lease, and the caller decides whether to continue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import ClassVar, Final

@@ -8,8 +8,6 @@ Instead it builds a record in memory, under a new actor, and sends that to the r
 timestamp and TTL that the key had when it was last read.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

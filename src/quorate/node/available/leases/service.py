@@ -1,7 +1,5 @@
 """Assembles a node's components for leases, move locks and pops."""
 
-from __future__ import annotations
-
 from quorate.node.available.leases.completions import Completions
 from quorate.node.available.leases.contested_keys import ContestedKeys
 from quorate.node.available.leases.first_region import FirstRegion

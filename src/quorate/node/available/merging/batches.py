@@ -11,8 +11,6 @@ Rejected: running the commands here. Scripts, long reads and tracked keys need t
 ways to run each batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -11,8 +11,6 @@ writable.
 Repeating the increment after the put would not work: if a GETSET had already returned it, it would count twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -27,8 +27,6 @@ requires. Otherwise it might report a member as gone because of a write that was
 The steps are callbacks rather than a coroutine, because most writes need no step, and should not pay for a coroutine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ All nodes send a key's writes to its first usable replica, even a slow one, whic
 coordinators would keep missing each other's writes, which leaves replies unknown (`values.crdt.claims`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

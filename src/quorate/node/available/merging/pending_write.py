@@ -6,8 +6,6 @@ reuse (`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a m
 (`node.available.leases`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ saved at most 3% of the processor time of INCR and HSET. Messages to one peer al
 requests to their first replica costs far more: 30%.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

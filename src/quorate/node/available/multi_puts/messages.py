@@ -1,7 +1,5 @@
 """The question of a reader that has found a value of a multi-put, and the answer of that multi-put's origin."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta

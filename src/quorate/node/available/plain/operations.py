@@ -1,7 +1,5 @@
 """Makes the paper's coordinator and its batches use this package's extended get and put operations."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.quorum.get_operation import GetOperation

@@ -1,7 +1,5 @@
 """Coordinates a put of a whole value to a key that may hold a large, paged collection (`values.collections.puts`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.dynamo.store.new_versions import PreparedPut

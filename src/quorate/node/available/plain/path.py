@@ -1,7 +1,5 @@
 """Coordinates gets and puts of whole values in always-writable buckets."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, cast
 

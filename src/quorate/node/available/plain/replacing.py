@@ -4,8 +4,6 @@
 The first round has already stored the put, so any failure of the second is reported as an unknown outcome.
 """
 
-from __future__ import annotations
-
 from functools import partial, reduce
 from typing import Final
 

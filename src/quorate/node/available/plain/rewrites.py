@@ -1,8 +1,6 @@
 """Rewrites a put of a whole value in three special cases: its key holds a collection, its bucket's `conflicts` mode is
 changing, or it has a TTL and reaches no replica."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -10,8 +10,6 @@ already stored its copy, or cannot see the delay, readers ignore that copy.
 The first attempt stays open, because the target may only have paused. The write succeeds if either attempt does.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

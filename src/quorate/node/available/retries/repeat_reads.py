@@ -9,8 +9,6 @@ hints, and a `values.plain.second_round` involves other nodes' versions. In thos
 all members (`replica.retries.deduplication`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

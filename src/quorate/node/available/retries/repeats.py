@@ -9,8 +9,6 @@ The outcome is also unknown if the key holds both an earlier attempt and members
 to remove only the members that are older than that attempt, and cannot tell which they are.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import StorageError

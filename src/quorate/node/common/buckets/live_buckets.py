@@ -12,8 +12,6 @@ A write waits while its bucket is *closed*, that is, while its entry is being re
 The coordinator uses this module only in a cluster that has deleted or replaced a bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final

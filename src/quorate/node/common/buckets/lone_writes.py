@@ -5,8 +5,6 @@ A write is not lone if the node has *contact*: a recent answer from another host
 write waits for one, unless no member is reachable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

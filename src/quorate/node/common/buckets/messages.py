@@ -1,7 +1,5 @@
 """The messages about deleted and converted buckets, and about writes that may have missed a deletion."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -7,8 +7,6 @@ majority in every region. Of two acknowledged puts, at least one then sees the o
 A fixed coordinator for all regions would save that read, but its failure would stop the key's writes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.admission.limit import Limit

@@ -8,8 +8,6 @@ Rejected: closing the connections. `quorate status` could not name the disk, and
 have come to need it. Read-only mode alone is not enough either: a ring change waits for every connected member.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection
 from typing import Final

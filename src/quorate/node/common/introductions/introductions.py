@@ -8,8 +8,6 @@ An unanswered introduction is repeated for as long as the connection lasts. The 
 of the round-trip time to the peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The messages that nodes exchange when they connect, publish and stop."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

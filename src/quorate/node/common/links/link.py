@@ -7,8 +7,6 @@ A probe ends its frame. If a whole window left as one frame, nothing would be ac
 link would then stand idle for a round trip.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The messages of flow control. All exist since level 13."""
 
-from __future__ import annotations
-
 from quorate.base.ranges import Body, Count, Small
 from quorate.dynamo.bulk import Lane
 from quorate.net.messages import PeerMessage

@@ -1,7 +1,5 @@
 """Routes bulk messages to their links, waits for the replies, and reassembles the fragments that arrive."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

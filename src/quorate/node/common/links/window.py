@@ -10,8 +10,6 @@ The queue is the amount by which a round trip exceeds the shortest recent one. A
 look like distance. So all nodes let it drain periodically, at the same time on their wall clocks.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

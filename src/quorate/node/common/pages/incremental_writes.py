@@ -4,8 +4,6 @@ A write is slow if it changes many members of a collection (`values.collections.
 collection (`values.pages.selections`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -6,8 +6,6 @@ record waits while the receiver fetches the missing pages, or prepares a long me
 like a slow network. If the message times out, the fetched pages are kept for the next message about the key.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ The replicas fetch the pages as they are built, so the final write (`values.page
 replica that falls behind is skipped, and fetches the pages when it gets the record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

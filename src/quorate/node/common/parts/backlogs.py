@@ -1,7 +1,5 @@
 """Measures what waits for each of this node's links, and how fast that shrinks."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from math import inf

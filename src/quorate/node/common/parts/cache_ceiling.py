@@ -4,8 +4,6 @@ They wait above a *ceiling*, which is usually 110% of the limit. If the limit of
 ceiling begins at 41 GB, and follows the size down to 11 GB. So only writers that outrun eviction ever wait.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 HEADROOM_SHARE: Final = 0.1

@@ -16,8 +16,6 @@ Rejected alternatives:
 - One gateway node for each region. It is a bottleneck, and its failure needs an election.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -8,8 +8,6 @@ A histogram may be outdated, since keys are used all the time. It then shows the
 gets too large a share, finds no victims near the cutoff, and samples again. No other member evicts in their place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 from math import inf

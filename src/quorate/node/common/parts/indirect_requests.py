@@ -12,8 +12,6 @@ Rejected: wait longer for the replicas, or while F hears them. No wait outlasts 
 A could never write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from math import inf

@@ -3,8 +3,6 @@
 At most one operation runs for a key. Requests that arrive during it wait, and the next operation serves them together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, Final
 

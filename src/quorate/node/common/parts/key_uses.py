@@ -4,8 +4,6 @@ A record shows when its values were written, but not a read, a pop or a new TTL.
 writes. So they are kept in memory, in two generations. A forgotten key is as old as its record.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import MIB

@@ -7,8 +7,6 @@ at least `EXPIRED_KEPT_MS`. After that, they are removed once all members have t
 undelivered attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

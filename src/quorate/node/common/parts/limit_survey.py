@@ -11,8 +11,6 @@ Once two surveys agree, a node *rests*: it checks only its own holdings, and reu
 whose holdings change asks everyone again, and its question ends their rest.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ One wrong clock cannot move the median of three or more beyond the right ones. A
 stalled node or a slow link never moves the time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

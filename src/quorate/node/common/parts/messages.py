@@ -1,7 +1,5 @@
 """The messages of cross-region replication, and those about sizes, clocks, forwarded and indirect requests."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct

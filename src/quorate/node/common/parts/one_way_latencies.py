@@ -15,8 +15,6 @@ eighth. The estimate of stale reads samples each delay independently, so it is t
 when whole nodes stall.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate

@@ -14,8 +14,6 @@ A host that is cut off sets its doubts aside until it reaches another. It has no
 fewer hosts than a key has replicas.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

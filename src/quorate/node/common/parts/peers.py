@@ -3,8 +3,6 @@
 Collection types (such as sets) and TTLs use the history to decide whether unseen writes may still arrive.
 """
 
-from __future__ import annotations
-
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.base.node_ports import Ports

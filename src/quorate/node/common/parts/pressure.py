@@ -1,7 +1,5 @@
 """Sizes the time limits of writes, and tells a slow cluster, for which they wait, from an outage, which they report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, cast

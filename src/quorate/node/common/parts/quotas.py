@@ -7,8 +7,6 @@ A cache evicts (`node.upkeep.buckets.eviction`), and writers that outrun evictio
 only if the keys that it cannot evict reach the limit, or if eviction is stuck.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -5,8 +5,6 @@ Writes that happen meanwhile leave together when it is acknowledged. For example
 link of 80 ms as 12 messages of 40 elements, and none waits longer than one more round trip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

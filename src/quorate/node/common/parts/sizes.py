@@ -4,8 +4,6 @@ Each partition is counted by its first replica that is reachable and has all its
 someone uses the result, so an idle cluster sends nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial

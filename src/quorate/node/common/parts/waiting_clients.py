@@ -11,8 +11,6 @@ Rejected: return a late write to its sender, to be sent again. On a congested li
 target would have to guess which delays are stalls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -13,8 +13,6 @@ Replication, hints and repair do not pass the gate: they copy writes that it has
 A bucket that is being restored refuses reads too. Code outside `node/` asks the gate about that.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.failure import Failure

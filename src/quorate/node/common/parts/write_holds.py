@@ -7,8 +7,6 @@ While the disk is behind (`server.runtime.compactor`), writes without a deadline
 A delay only slows a fast client down, whereas most clients would not retry a refused write.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final

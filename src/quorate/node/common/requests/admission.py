@@ -4,8 +4,6 @@ A bucket is either *always writable*, as in the Dynamo paper, or has `conflicts=
 and its keys are called *registers*. An operator can convert a bucket while requests are in flight.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, cast
 

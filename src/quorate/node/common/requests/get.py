@@ -1,7 +1,5 @@
 """Extends the paper's get with collections, TTLs and the detection of retried writes."""
 
-from __future__ import annotations
-
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash

@@ -5,8 +5,6 @@ it has not begun, extends the limit of one in progress, and repeats the result o
 may have ended their connection. It remembers nothing across a restart.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, cast
 

@@ -1,7 +1,5 @@
 """The base class of the three coordinators (*paths*). `node.router` chooses one of them for each request."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Collects replies from members that may be busy, but does not wait for those that have stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ the missed ring, because the replicas reject an old ring version. But a reply th
 "no such table", involves no replica, and so needs `confirm_ring`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.failure import Failure

@@ -13,8 +13,6 @@ member proposes a plan's next stage, and between regions each one's ring would a
 The number and the duration of attempts are bounded. A change ends as done, not done, or unknown.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Routes the messages of the ring's Paxos to their handlers, and validates the rings inside them on arrival."""
 
-from __future__ import annotations
-
 from quorate.base.errors import PeerError
 from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.current_ring import CurrentRing

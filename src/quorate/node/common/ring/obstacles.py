@@ -4,8 +4,6 @@ A plan can finish without some members, as far as the rules of `metadata.plans.a
 unreachable member, the command's reply and every report of the plan name that member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

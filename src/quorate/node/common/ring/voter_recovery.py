@@ -13,8 +13,6 @@ A *wiped* store is one that started empty in an existing cluster. It does not se
 stores, because the data may be on members that it does not know.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

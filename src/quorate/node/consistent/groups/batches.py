@@ -7,8 +7,6 @@ The programs of one connection form a *sequence*. The leader runs a prefix of ea
 The sender has at most one batch under way for a connection, so the leader keeps no state to preserve the order.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

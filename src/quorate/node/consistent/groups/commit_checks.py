@@ -1,7 +1,5 @@
 """Decides whether a leader may run a commit (`commits`) or a batch (`batches`), which use several keys together."""
 
-from __future__ import annotations
-
 import msgspec
 from xxhash import xxh3_64_intdigest
 

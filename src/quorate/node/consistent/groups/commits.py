@@ -11,8 +11,6 @@ of its keys meanwhile. It leaves anything unusual to intents: a slow disk, keys 
 leader. The voters apply its entry in steps too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final

@@ -14,8 +14,6 @@ Raft's round of pre-votes is not used. A voter that has lost its link to the lea
 which relays them while the leader answers.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

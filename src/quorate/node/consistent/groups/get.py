@@ -1,7 +1,5 @@
 """A get of a `conflicts=none` key, which needs no leader if a majority stores the same decided value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base.admission.limit import CLIENT, Limit

@@ -5,8 +5,6 @@ request, a read simply runs again. A write becomes an *orphan* until the next le
 answered if its entry was decided, and runs again if the entry was lost. So a change of leader or ring causes no error.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -13,8 +13,6 @@ While `conflicts` is being changed, the leader copies to all replicas, because a
 replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the storage key of a name that a program uses, if its leader may use that key now."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

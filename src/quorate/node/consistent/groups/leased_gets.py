@@ -8,8 +8,6 @@ A get that needs more, such as a load or the removal of an expired value, goes t
 follower has forwarded, because its reply can travel in the `Accept` (`rounds`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.errors import StorageError

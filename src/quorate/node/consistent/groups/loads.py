@@ -8,8 +8,6 @@ anti-entropy has compared it with a majority, and the node cannot have missed a 
 The set of complete partitions is kept only in memory, and only for one ring version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import product

@@ -5,8 +5,6 @@ For example, during the ten steps for 5,000 keys, other clients write 30 of them
 those 30 again. So it sees one moment, takes no lock, and never starts over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 

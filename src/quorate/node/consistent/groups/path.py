@@ -12,8 +12,6 @@ when its record has not reached every voter. The leader appends a restored recor
 every later leader has that record too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ new contents. A write that is still queued at its leader can start again. The pa
 nothing else relies on it.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

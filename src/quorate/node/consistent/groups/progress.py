@@ -7,8 +7,6 @@ Entries are numbered by their place in the log, and rounds by their *serial*. A 
          +------------------acceptance-----------------+
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

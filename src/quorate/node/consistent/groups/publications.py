@@ -13,8 +13,6 @@ Rejected alternative: store messages with a write's reply, and send them again i
 commits would have overtaken them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 `may_lead` is True on a voter that can take over. Such a voter asks only the leader. Other nodes try each voter in turn.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec.structs import replace

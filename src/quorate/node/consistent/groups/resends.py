@@ -6,8 +6,6 @@ If a resend is refused, say with WRONGTYPE, an earlier attempt may still take ef
 with the same number and a condition that never holds. It gets that attempt's reply, or else stops it for good.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

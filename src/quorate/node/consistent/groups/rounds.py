@@ -9,8 +9,6 @@ With three voters, the leader and the follower that has forwarded a request are 
 If the follower cannot accept the entry, it sends the request again.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.limits import MIB

@@ -4,8 +4,6 @@ Leaders are chosen on demand, so an idle group costs nothing. A voter follows th
 knows. It takes over only if that leader has failed, and a request or a reader is waiting (`election`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

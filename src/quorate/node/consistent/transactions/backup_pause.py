@@ -16,8 +16,6 @@ A pause expires unless it is renewed. If backups overlap, it lasts until the las
 (`interface.snapshots`) pause transactions too, but neither renew nor end the pause of a backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 

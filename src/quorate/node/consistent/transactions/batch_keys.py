@@ -4,8 +4,6 @@ A batch key must be in the batch's group, so that one entry has both the writes 
 in flight has its own key, so a waiting batch delays no other, and a key stores the replies of only one batch.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.base.keyspace import BATCH_KEY_PREFIX

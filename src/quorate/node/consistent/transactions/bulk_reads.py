@@ -5,8 +5,6 @@ of them has a later one in its tail. One replica of each key sends the record, a
 case is left to a get.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -9,8 +9,6 @@ Consecutive transactions on the same keys apply their intents without a sync, be
 keys anyway. All this state is only in memory: `recovery` removes the commit records that a node has forgotten.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Final

@@ -5,8 +5,6 @@ The commit leaves a *commit record* in the primary. The coordinator never waits 
 key, the coordinator discards its own intents, and the data layer retries.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

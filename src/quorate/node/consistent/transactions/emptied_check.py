@@ -12,8 +12,6 @@ it counts as emptied if it shares keys with this node. A finished bootstrap alon
 another emptied replica, which looks complete once its own bootstrap is over.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Final

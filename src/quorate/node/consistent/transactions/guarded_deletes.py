@@ -5,8 +5,6 @@ That makes the listing and the deletes one transaction. Any other write aborts i
 a small, idle database uses this instead of a ring change, which costs several times as much (`data.flush`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Messages for snapshots, and for asking members which buckets have had transactions."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """The coordinator's side of a commit whose keys are all in one replica group (`node.consistent.groups.commits`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from typing import Final

@@ -11,8 +11,6 @@ Both ways are safe at any time, because only the primary decides a transaction's
 disturbing a healthy coordinator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 

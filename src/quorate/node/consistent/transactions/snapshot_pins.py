@@ -5,8 +5,6 @@ After a pause, the member has a cooldown: time without pauses, `SNAPSHOT_REST_FA
 So exports cannot starve commits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final

@@ -8,8 +8,6 @@ caches the first copies that it gets of the key that holds the commit record, an
 by them. It also caches the copies of a large key that is read in parts.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -7,8 +7,6 @@ snapshot fails if a member that has not paused sends anything to the others duri
 A Chandy-Lamport snapshot would avoid the pause, but the transport may lose or reorder its marker messages.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import ceil
 from typing import Final

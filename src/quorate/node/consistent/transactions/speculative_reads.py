@@ -4,8 +4,6 @@ Such a *speculative read* may return an outdated value, or a proposal that is ne
 commit succeeds only if every key has the version that the transaction has seen, and no two values share a version.
 """
 
-from __future__ import annotations
-
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES

@@ -1,7 +1,5 @@
 """Sends the steps of transactions. Each step is a put, so it reaches the key's proposer like any other write."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final

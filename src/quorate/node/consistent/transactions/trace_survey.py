@@ -1,8 +1,6 @@
 """Asks the members which buckets have had multi-key transactions, before an operator removes lost members
 (`interface.partial_transactions`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 

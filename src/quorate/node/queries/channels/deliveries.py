@@ -4,8 +4,6 @@ A client's next message may leave from another node, and must not overtake them.
 to an empty question confirms all that was sent before it. Other regions are not asked: no write waits for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

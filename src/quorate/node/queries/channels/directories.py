@@ -7,8 +7,6 @@ alike, such as `celery-task-meta-*`. Their clients use few nodes, so one message
 lookups. Sharded channels are always spread.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

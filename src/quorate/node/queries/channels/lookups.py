@@ -4,8 +4,6 @@ The first answer is not cached. Many channels carry only one message, such as a 
 has nothing to remember or invalidate.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ message with one receiver, because messages on two routes could overtake each ot
 Messages for a slow node are dropped before they can delay the writes that share its connection.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ when the directories change. It starts even without subscriptions: until then, t
 Nothing is sent while nothing changes.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -3,8 +3,6 @@
 A registration is confirmed only when no responsive member still caches an answer that lacks it.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field

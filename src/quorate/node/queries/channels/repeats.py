@@ -1,7 +1,5 @@
 """Recognises the messages that several voters of a group have published (`node.consistent.groups.publications`)."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Assembles a node's pub/sub, and passes changes of the ring and of connections on to its parts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ With three hosts and r = 2, those are the workers of two hosts. The *spare* memb
 incomplete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import isqrt
 from typing import Final

@@ -4,8 +4,6 @@ Each replica looks into its own TTL indexes, which takes one seek for each table
 it finds expired entries, so a lost report only delays their deletion (`data.tables.expiry`).
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

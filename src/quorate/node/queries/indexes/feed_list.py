@@ -14,8 +14,6 @@ A key's previous entry is also listed until the write that has replaced it is sy
 number, and a power cut could then move the key back behind the cursor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import merge
 from typing import Final, NamedTuple

@@ -7,8 +7,6 @@ With a `grace` of one minute, a reader starts at 12:00, and gets key A. A is del
 12:03. It stays while the reader keeps asking. If the reader pauses until the entry has gone, its cursor is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

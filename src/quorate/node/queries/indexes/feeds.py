@@ -8,8 +8,6 @@ wakes all readers of the feed on the asking node. Watches live only in memory, s
 `WAIT_MS_MAX`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -7,8 +7,6 @@ All replicas are asked while a plan runs, because a replica may then have replac
 that is later lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

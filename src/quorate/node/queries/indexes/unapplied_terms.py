@@ -5,8 +5,6 @@ query waits for such a write only if it adds an entry to a range that was asked 
 no wait, because the query reads each key that it finds.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from functools import cached_property
 from itertools import accumulate

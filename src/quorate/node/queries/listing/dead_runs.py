@@ -7,8 +7,6 @@ In a `conflicts=none` bucket, a delete counts only if a majority has it. A repli
 digests that it has left out, and the coordinator compares those (`listing`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter

@@ -5,8 +5,6 @@ cursor is refused once the epoch changes. A listing of all buckets uses the ring
 instead. Such a listing continues after a bucket is deleted, because a deletion only removes keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ say, and another is spread to n2 and n4. Each key is then compared only among th
 bucket. Otherwise n4 would seem to lack the first bucket's keys, and each of those would need a get.
 """
 
-from __future__ import annotations
-
 from quorate.base.keyspace import ALL_BUCKETS, split_listed_key
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Scheme

@@ -1,7 +1,5 @@
 """The messages that list keys."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

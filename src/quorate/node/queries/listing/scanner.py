@@ -1,7 +1,5 @@
 """A replica's part in listing keys: it scans its own records for the coordinator (`listing`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 

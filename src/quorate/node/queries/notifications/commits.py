@@ -1,7 +1,5 @@
 """Sends the messages and keyspace events in the committed entries of a group's log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

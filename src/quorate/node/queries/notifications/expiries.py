@@ -8,8 +8,6 @@ When a row is due, the key's first usable replica reads the key from a quorum, b
 change of the TTL. If the key has just been written again, `replaced_expiries` knows whether it had expired.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial

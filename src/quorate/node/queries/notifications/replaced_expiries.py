@@ -6,8 +6,6 @@ module compares each version with the one before. A stall or a lost peer can hid
 then, because announcing that of a live key does more harm than losing an event.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from contextlib import suppress
 from math import inf

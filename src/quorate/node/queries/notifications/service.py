@@ -9,8 +9,6 @@ In a larger ring, renewals *rotate* while all members answer: only `_RENEWALS_PE
 last longer. A member then sends its number unasked, within a second of any change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final

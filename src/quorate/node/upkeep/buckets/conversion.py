@@ -8,8 +8,6 @@ Where the bucket has many records in a partition, the hash trees replace most of
 the next partition (`converted_partitions`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial, reduce

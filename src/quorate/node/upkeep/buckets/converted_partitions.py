@@ -9,8 +9,6 @@
   conversion reads the partition only if its fingerprint has changed, or its replicas differ.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final

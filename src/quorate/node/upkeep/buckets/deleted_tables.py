@@ -5,8 +5,6 @@ description is read once for each epoch. If it is absent, `vacant_buckets` prove
 the properties. Properties that an operator has changed stay, for the next table of that name.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

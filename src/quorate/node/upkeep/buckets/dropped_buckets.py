@@ -13,8 +13,6 @@ writes (*intents*) still wait in other buckets. So each node first finishes thos
 removed when every member has done so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

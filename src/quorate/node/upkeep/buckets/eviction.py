@@ -7,8 +7,6 @@ sample (`eviction_sampler`), asks the other replicas when they have last served 
 An eviction is a conditional delete (`node.common.conditional_delete`), so it spares every write after the sample.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import compress

@@ -1,7 +1,5 @@
 """Orders a sample by a limit's policy, and summarises it for other members (`node.common.parts.eviction_shares`)."""
 
-from __future__ import annotations
-
 from operator import attrgetter, itemgetter
 from typing import Final
 

@@ -5,8 +5,6 @@ That needs no stored index. A sample consists of whole partitions, because neigh
 list of the others (`replica.sizes.live_keys`).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ Neither the hints nor the records are removed until the copying ends (`LoneSpans
 nothing.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Final

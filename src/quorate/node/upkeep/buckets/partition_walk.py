@@ -1,7 +1,5 @@
 """Picks the records of a large partition that a conversion must handle, without decoding the usual ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.base.errors import DamagedRecord

@@ -21,8 +21,6 @@ anyway, or until there are `bucket_entries_kept` newer ones.
 The same steps remove the properties of a deleted DynamoDB table's bucket, within seconds (`deleted_tables`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -12,8 +12,6 @@ ones with a write: they are fewer than the write's quorum, or none of them can h
 A node runs one round at a time, for all clients that are waiting when it begins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from itertools import combinations

@@ -1,7 +1,5 @@
 """Answers `Settle`, `Reconcile` and `AskLogState`, for peers and for this node itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil

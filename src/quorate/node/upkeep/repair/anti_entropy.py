@@ -5,8 +5,6 @@ A plan for a single bucket has exchanges of its own, beside the periodic ones. C
 it must neither wait for a long repair nor interrupt it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import groupby

@@ -10,8 +10,6 @@ the other new replicas in that region fetch it from the first. They stop waiting
 `FIRST_REPLICA_WAIT_MS`. Afterwards they are compared with the old replicas too, which finds few differences.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import groupby

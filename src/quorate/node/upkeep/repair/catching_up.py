@@ -8,8 +8,6 @@ A notice is repeated only while data moves, so a hint that is always refused doe
 `quorate repair` ignore the notices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,8 +1,6 @@
 """Extends hinted handoff (`dynamo.handoff`) for regions, nodes that leave, and buckets that are deleted or
 change `conflicts`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.dynamo.handoff import HINTS_PER_STEP_MAX, PASS_INTERVAL_MS, Delivery, Handoff

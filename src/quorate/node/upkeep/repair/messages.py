@@ -1,7 +1,5 @@
 """The messages with which a node learns how much data it has to copy, and which replicas have a client's writes."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -3,8 +3,6 @@
 It first rebuilds the hash trees, which verifies every record's checksum, and then runs an exchange with each peer.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

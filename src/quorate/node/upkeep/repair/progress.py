@@ -7,8 +7,6 @@ subtracts what it stores itself. Both come from the size counters, so no record 
 If the sizes are unknown, or no bytes are missing and only comparisons remain, the job counts partitions.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

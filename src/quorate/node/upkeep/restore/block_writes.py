@@ -5,8 +5,6 @@ while it accepts writes. It stores a block in rate-limited steps, and checks the
 that is abandoned halfway does no harm, as the sender repeats it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Annotated, Final

@@ -1,7 +1,5 @@
 """The messages that carry blocks of restored records to their replicas."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -12,8 +12,6 @@ Before the first batch, every member switches to new actor ids, above those in t
 different writes look like one.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial

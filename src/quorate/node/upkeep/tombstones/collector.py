@@ -13,8 +13,6 @@ that were *dead* (deleted or expired) before a cut-off time, the *horizon*. Each
 Many batches run concurrently, so the wait does not limit the rate. After a restart, the sweep proposes them again.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial

@@ -13,8 +13,6 @@ after C was lost. C can have those only from a fallback that reaches both, so A 
 delete spares concurrent writes (`node.common.conditional_delete`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial

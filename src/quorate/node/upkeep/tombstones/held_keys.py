@@ -4,8 +4,6 @@ A peer that hands over or converts records then sends only the missing ones. A p
 removes those that no replica holds, because they may have been deleted since (`missed_collections`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

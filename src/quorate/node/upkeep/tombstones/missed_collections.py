@@ -25,8 +25,6 @@ Such a store may also have missed two kinds of change to buckets. It then cleans
 Invariant: after a crash the work begins again, because the stamps show the missed collection until it is done.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Final

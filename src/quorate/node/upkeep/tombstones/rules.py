@@ -49,8 +49,6 @@ than the allowed skew. If the latest sibling is collected, the record's clock st
 than any remaining sibling. That is harmless, unless a new put has a timestamp more than `grace` in the past.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS

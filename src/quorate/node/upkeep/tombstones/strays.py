@@ -4,8 +4,6 @@ The Merkle trees show which partitions hold strays, so looking for strays reads 
 same tree as this node, its records are simply removed. Otherwise the replicas are asked about each record.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from itertools import groupby

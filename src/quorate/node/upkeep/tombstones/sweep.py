@@ -6,8 +6,6 @@ removable later gets a timer. So a pass reads what was written or has died since
 is.
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_left
 from collections.abc import Callable

@@ -5,8 +5,6 @@ removal. Proofs are compressed, from about 200 bytes per key to 20. Confirming o
 no queue, but a write to any key in the range would invalidate it.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from typing import Final

@@ -8,8 +8,6 @@ a history reads only names and a few descriptions, and needs no key. A segment i
 context, which also authenticates its description. A missing segment is a gap, because each name says what it follows.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import re

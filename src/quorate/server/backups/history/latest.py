@@ -1,7 +1,5 @@
 """Chooses the second that `restore --to latest` loads, and finds the later writes that it leaves out."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path

@@ -5,8 +5,6 @@ If a node's base is damaged, an earlier one takes its place. A node that is left
 the usual rules decide whether the others suffice.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Downloads and decrypts a node's segments ahead of their use."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -10,8 +10,6 @@ Rejected: copying each batch in the commit queue. That is on the request path, a
 crash. Change feeds have neither the other replicas' hints nor transactions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@ The bound is enforced here, because a shipper that hangs could not enforce it. W
 the logs that RocksDB has finished are simply removed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

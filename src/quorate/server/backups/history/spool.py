@@ -4,8 +4,6 @@
 crash repeats at most one segment. `trim` bounds the space that the spool and the unread logs take together.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds the keys that were written between two seconds, by reading only the segments of that time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path

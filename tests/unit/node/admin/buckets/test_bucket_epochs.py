@@ -1,8 +1,6 @@
 """Deleting and replacing buckets on a small cluster: deleted data never reappears, and the other features keep
 working."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """During a plan, the bucket properties that its safety depends on stay fixed, and all others may change."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """`placement=together`: all keys of a bucket have the same replicas."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

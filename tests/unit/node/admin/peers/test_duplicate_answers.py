@@ -1,7 +1,5 @@
 """A duplicate answer does not change the measured distance of its sender."""
 
-from __future__ import annotations
-
 from quorate.dynamo.quorum.messages import ReadReply
 from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage

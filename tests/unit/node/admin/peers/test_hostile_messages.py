@@ -1,8 +1,6 @@
 """Invalid messages between nodes raise `PeerError` and do no lasting harm. Includes a sample of the fuzzer's
 messages."""
 
-from __future__ import annotations
-
 from math import nan
 from typing import Any
 

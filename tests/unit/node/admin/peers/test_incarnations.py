@@ -1,7 +1,5 @@
 """When two stores connect, each decides whether it was restored, and whether the other belongs to a cloned cluster."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

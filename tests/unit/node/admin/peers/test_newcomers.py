@@ -1,7 +1,5 @@
 """A peer that is in no ring reads and writes nothing, and a ring that it brings is verified where possible."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply

@@ -1,7 +1,5 @@
 """Published messages between nodes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX

@@ -1,7 +1,5 @@
 """A member's new address enters the ring without a plan, even while another plan is under way."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

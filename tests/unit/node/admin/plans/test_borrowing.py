@@ -1,8 +1,6 @@
 """A joining node and one member are down. Without a fallback, a plan's old and new replica sets stand in for each other
 (`dynamo.quorum.put_tally`)."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.requests import GetResult, PutResult

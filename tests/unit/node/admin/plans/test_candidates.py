@@ -1,7 +1,5 @@
 """Candidates: which nodes may wait to join, which are refused and why, and how long they are remembered."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

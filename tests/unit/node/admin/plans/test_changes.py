@@ -1,7 +1,5 @@
 """The ring, the data and the nodes after a leave, a replacement, a weight change or an abort."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """Nodes join and leave a cluster whose members are 1, 40 and 150 ms apart."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.interface.membership import Join, Leave

@@ -1,7 +1,5 @@
 """A cluster of one node grows. Writes keep succeeding, even if the newcomer dies before it has connected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """After a majority is lost for good, an operator forces the ring, and the survivors continue."""
 
-from __future__ import annotations
-
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.interface.membership import Join, Leave

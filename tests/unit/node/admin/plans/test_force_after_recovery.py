@@ -3,8 +3,6 @@
 With three or more survivors, those must regain their votes, or the forced plan never leaves its first stage.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

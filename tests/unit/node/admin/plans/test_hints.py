@@ -1,7 +1,5 @@
 """Hints when a member leaves: those that are addressed to it, and those that it holds for others."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.read_only import Cause

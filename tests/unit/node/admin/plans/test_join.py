@@ -1,7 +1,5 @@
 """Joining: a candidate becomes a member and bootstraps, and the others delete the partitions that they gave up."""
 
-from __future__ import annotations
-
 from quorate.dynamo.ring.transition import Stage
 from tests.support.clusters.membership_cluster import JOIN, KEYS, joining
 

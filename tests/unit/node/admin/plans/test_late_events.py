@@ -1,7 +1,5 @@
 """A plan neither stalls nor loses a write if a disk sync, an announcement, an answer or a leaving member is late."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

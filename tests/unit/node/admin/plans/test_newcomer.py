@@ -1,7 +1,5 @@
 """If a newcomer dies during its join, writes continue, and the plan continues once it is back."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Concurrent changes and dying proposers: there is one history, and each change happens at most once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

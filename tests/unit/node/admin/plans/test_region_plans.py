@@ -1,7 +1,5 @@
 """A region joins and leaves a running cluster."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

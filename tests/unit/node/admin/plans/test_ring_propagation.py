@@ -1,7 +1,5 @@
 """How a decided ring reaches the members that missed it, and what background work must not do during a plan."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import PeerError

@@ -1,7 +1,5 @@
 """A plan's estimate matches the data that it then copies, whichever node makes it."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.ring.buckets import BucketProperties

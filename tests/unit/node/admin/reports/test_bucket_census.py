@@ -1,7 +1,5 @@
 """The cost of listing many buckets: the total number of scans, and the records read in each turn of the event loop."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """`where` shows every copy of a key: values, short dots and clocks, hints, and what each replica lacks."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.feature_level import FEATURE_LEVEL_MIN

@@ -1,7 +1,5 @@
 """`status` shows each link's backlog, rate and outlook, and the connections that keep breaking."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

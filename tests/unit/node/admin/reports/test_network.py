@@ -1,7 +1,5 @@
 """Each fault of the network gets its own description, which claims no more than the reports show."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.cli.inspection.problems import problems_of

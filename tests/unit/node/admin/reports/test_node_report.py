@@ -1,7 +1,5 @@
 """A node's report keeps the JSON of its parts, and names leaders and full buckets."""
 
-from __future__ import annotations
-
 import json
 
 from quorate.cli.inspection.problems import problems_of

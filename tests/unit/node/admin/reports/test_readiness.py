@@ -1,7 +1,5 @@
 """A node is not ready while it cannot serve or lacks writes, but the nodes are never all unready at the same time."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

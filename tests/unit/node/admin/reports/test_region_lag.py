@@ -1,7 +1,5 @@
 """Nodes measure how far other regions are behind theirs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

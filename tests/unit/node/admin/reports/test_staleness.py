@@ -1,8 +1,6 @@
 """The staleness that a node reports: what it measures of its own requests, and that it computes the estimate in
 steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Resets, lifetimes and missed writes on a small cluster, through Redis commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that build on a key's value or lifetime race with other commands, with and without a partition."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

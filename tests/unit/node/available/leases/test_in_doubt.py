@@ -1,7 +1,5 @@
 """A pop or GETDEL in an always-writable bucket that gets no answer still hands its data to exactly one client."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

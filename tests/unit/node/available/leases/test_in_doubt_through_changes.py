@@ -1,7 +1,5 @@
 """Members or disks change while the outcome of a pop or GETDEL is still unknown."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Read-modify-write commands stay atomic while nodes disagree on which of them coordinates the key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Pops and GETDEL hand their data to one client, in partitions and across regions."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One node coordinates all changes of a typed value while it is usable, so replies are unique and rounds are few."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

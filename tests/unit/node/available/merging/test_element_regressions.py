@@ -1,7 +1,5 @@
 """Regression tests for ways in which acknowledged writes of elements could be lost or doubled."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Hashes, sets, sorted sets and counters on a small cluster: acknowledged writes count, whichever node coordinates."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Any
 

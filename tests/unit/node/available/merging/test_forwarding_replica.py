@@ -1,7 +1,5 @@
 """A replica that has forwarded a write of elements gives its client the coordinator's final result."""
 
-from __future__ import annotations
-
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import encode_record
 from quorate.values.elements.changes import ASSIGN, Change

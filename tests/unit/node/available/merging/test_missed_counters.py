@@ -1,7 +1,5 @@
 """Records stay small when a put resets counters that its coordinator has missed, or a key has many reset trees."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

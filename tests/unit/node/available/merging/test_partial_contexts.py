@@ -1,7 +1,5 @@
 """A write with a context resets exactly the increments that were read, even if their totals do not fit into a token."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.values.crdt.sums import CONTEXT_SUMS_MAX

@@ -1,7 +1,5 @@
 """Replicas of a large collection get only the edits, or the whole record if their copy differs."""
 
-from __future__ import annotations
-
 from quorate.base.options import NodeOptions
 from quorate.dynamo.quorum.messages import Write
 from quorate.values.crdt.messages import PartialWrite

@@ -1,7 +1,5 @@
 """A GETSET of a counter returns each increment to only one client. Any other GETSET stays always writable."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Writes of one typed value that wait for each other."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A plain overwrite skips the preparation of its draft, which would change nothing."""
 
-from __future__ import annotations
-
 import random
 from operator import attrgetter
 

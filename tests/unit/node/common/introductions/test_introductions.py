@@ -1,7 +1,5 @@
 """A node uses a peer only after both have exchanged the state of their stores."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.quorum.messages import Read, Write

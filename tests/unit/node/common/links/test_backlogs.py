@@ -1,7 +1,5 @@
 """A backlog drains at the link's full rate, crosses once, and holds up no other traffic."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import PeerError

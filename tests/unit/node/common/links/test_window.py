@@ -1,7 +1,5 @@
 """The window follows a link's rate, and does not mistake a busy peer or a longer route for a full link."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

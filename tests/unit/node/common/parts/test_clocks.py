@@ -1,7 +1,5 @@
 """Nodes use the median of the hosts' clocks, so one wrong clock expires no lock early."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.options import NodeOptions

@@ -1,8 +1,6 @@
 """Members that are 1, 40 and 150 ms apart: a distant peer does not count as failing, and near replicas are asked
 first."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from typing import Any

@@ -1,8 +1,6 @@
 """While a bucket moves to another region, the nodes there do not yet have the values that their writes would
 replace."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """Other regions get each type promptly, and only its changes."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

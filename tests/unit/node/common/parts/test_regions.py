@@ -1,7 +1,5 @@
 """Several regions: each serves its clients by itself, and gets the writes of the others a little later."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

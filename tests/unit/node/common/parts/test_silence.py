@@ -1,8 +1,6 @@
 """Reads avoid a peer that has stopped responding within tens of milliseconds, and nothing else changes for that
 peer."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.gossip.failure_detector import FailureDetector

@@ -1,7 +1,5 @@
 """Requests between nodes with different ring versions: clients see no error, and no node acts on an unsaved ring."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

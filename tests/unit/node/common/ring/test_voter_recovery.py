@@ -1,7 +1,5 @@
 """A member that has lost its disk serves nothing until it has learned the newest ring."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

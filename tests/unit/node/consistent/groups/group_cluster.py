@@ -1,7 +1,5 @@
 """A cluster whose keys are all in one replica group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.clusters.transaction_cluster import TransactionCluster

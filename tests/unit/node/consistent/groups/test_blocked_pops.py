@@ -1,7 +1,5 @@
 """A push that arrives just after a blocking pop reaches one worker, whatever fails meanwhile."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster

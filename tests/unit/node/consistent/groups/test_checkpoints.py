@@ -1,7 +1,5 @@
 """Voters store decided records a few at a time, so that a checkpoint holds up no request."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A group keeps a leader that works, and replaces one that does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply

@@ -1,8 +1,6 @@
 """One scenario for each invariant of replica groups. Each passes, and fails if a bug that breaks its invariant is
 planted."""
 
-from __future__ import annotations
-
 import hashlib
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A large transaction within one group is one log entry, which is prepared and applied in steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.limits import ONE_ROUND_KEYS_MAX

@@ -1,7 +1,5 @@
 """Commands on many keys take few messages, and see one moment."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.dynamo.quorum.messages import Read

@@ -1,7 +1,5 @@
 """A leader that batches the changes of its open keys replies as if it had written each change separately."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A majority of intact stores serves after a power failure."""
 
-from __future__ import annotations
-
 import pytest
 from hiredis import ReplyError
 

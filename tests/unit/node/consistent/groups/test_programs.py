@@ -1,7 +1,5 @@
 """Whole transactions run at the leader, exactly once, and their replies travel with their log entries."""
 
-from __future__ import annotations
-
 import gc
 from hashlib import sha1
 

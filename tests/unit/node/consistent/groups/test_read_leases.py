@@ -1,7 +1,5 @@
 """With `read_lease`, a leader serves reads alone, and nothing can make them stale while its lease lasts."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

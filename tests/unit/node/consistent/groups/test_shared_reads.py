@@ -1,7 +1,5 @@
 """Without a lease, the gets at a leader share the rounds that prove that it still leads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """A follower answers its client as soon as it and the leader have synced the write, and never sooner."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import StorageError

@@ -1,7 +1,5 @@
 """Nodes copy their stores at different moments, while transactions run."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.keyspace import split_storage_key

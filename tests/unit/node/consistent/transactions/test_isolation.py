@@ -1,7 +1,5 @@
 """Transactions on a healthy cluster: clients of different nodes use the same keys."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

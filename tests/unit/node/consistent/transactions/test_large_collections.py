@@ -1,7 +1,5 @@
 """A transaction edits large collections in place. Its commands must behave as they do outside a transaction."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

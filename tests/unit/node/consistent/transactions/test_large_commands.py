@@ -1,7 +1,5 @@
 """MSET, DEL and MGET with more keys than a transaction may reserve."""
 
-from __future__ import annotations
-
 from itertools import cycle
 from typing import Any
 

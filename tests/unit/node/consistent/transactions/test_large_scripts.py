@@ -1,7 +1,5 @@
 """Scripts, functions and MULTI with many keys: they are all or nothing, and beyond the limits they change nothing."""
 
-from __future__ import annotations
-
 import pytest
 from hiredis import ReplyError
 

@@ -1,7 +1,5 @@
 """Transactions whose coordinator dies or stalls, and how later requests resolve their intents."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A transaction first reads its node's local copies. That saves round trips, and never changes a result."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

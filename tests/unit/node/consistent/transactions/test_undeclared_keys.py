@@ -1,7 +1,5 @@
 """A script that uses an undeclared key runs again with that key, and with the keys that were already read."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base import limits

@@ -1,7 +1,5 @@
 """An index finds a document by any element of an array, and returns it once."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The concurrent index queries of a host share their requests to the replicas, and depend on no collector."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

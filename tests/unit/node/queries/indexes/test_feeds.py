@@ -1,7 +1,5 @@
 """Change feeds on a small cluster: replaying a feed rebuilds the bucket, whatever has happened to the members."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

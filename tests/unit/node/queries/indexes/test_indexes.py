@@ -1,7 +1,5 @@
 """Secondary indexes on a small cluster: a query finds what a scan finds, whatever has happened to the replicas."""
 
-from __future__ import annotations
-
 import json
 import random
 from functools import partial

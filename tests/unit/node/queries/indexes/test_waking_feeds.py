@@ -1,7 +1,5 @@
 """Idle readers of a change feed send nothing, and a write at any member wakes them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

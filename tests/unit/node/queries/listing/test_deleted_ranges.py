@@ -1,7 +1,5 @@
 """Listings jump over deleted keys, and still show exactly the decided values."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from functools import partial, reduce

@@ -1,7 +1,5 @@
 """A listing skips empty partitions without missing any key."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

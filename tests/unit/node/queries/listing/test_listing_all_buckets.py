@@ -1,7 +1,5 @@
 """A listing of all buckets asks the replicas of each of them, however many they have."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.failure import Failure

@@ -1,7 +1,5 @@
 """Listings and ranges of `conflicts=none` buckets show what was decided, and nothing else."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.keyspace import ALL_BUCKETS

@@ -1,7 +1,5 @@
 """A listing can be split into segments, and continued after a key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Changing `conflicts` of a bucket with data loses and revives nothing."""
 
-from __future__ import annotations
-
 import os
 import random
 from functools import reduce

@@ -1,7 +1,5 @@
 """The ring forgets deleted buckets that stay empty, without losing or reviving any key."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A bucket is deleted or replaced while members are cut off: no later write is lost, and no earlier one returns."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import product
 from typing import Any

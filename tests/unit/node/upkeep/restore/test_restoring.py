@@ -1,7 +1,5 @@
 """Records of a backup are restored into another cluster, where all guarantees for a key still hold."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When a store is restored to an older state, deleted values stay deleted, and nothing else is touched."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The removal of many keys at a time: its rate in simulated time, its bounds, and the backlog."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

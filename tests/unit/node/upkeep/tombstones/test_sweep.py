@@ -1,7 +1,5 @@
 """The scrub on whole nodes checks records, hands over leftover copies, and survives any damage."""
 
-from __future__ import annotations
-
 import pytest
 
 from quorate.base.errors import StorageError

@@ -1,7 +1,5 @@
 """Tombstone collection on whole nodes: every replica must confirm, a quiet time follows, and late replicas catch up."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """CLUSTER, which presents the ring as a Redis Cluster, so that clients can send each key to one of its replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """SENTINEL, with which clients find a ready node (`peers.sentinel`) and nodes to read from (`peers.replica_roles`)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

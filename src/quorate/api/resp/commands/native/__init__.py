@@ -3,8 +3,6 @@
 Their replies keep their form across releases. Read `kv` first: it has Dynamo's get and put.
 """
 
-from __future__ import annotations
-
 from quorate.api.resp.commands.native import admin, exports, kv, queries, relay, routing, transact
 
 _MODULES = (kv, exports, transact, queries, admin, routing, relay)

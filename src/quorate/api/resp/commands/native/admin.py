@@ -4,8 +4,6 @@ The calls whose syntax begins with the same word are the *forms* of one command.
 that a new field breaks no client.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorate.api.admin.caller import Caller

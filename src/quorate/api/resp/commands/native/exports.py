@@ -21,8 +21,6 @@ Without snapshots, an export uses these to check that no transaction ran while i
     KV.SNAPSHOT bucket KEYS [cursor]       -> as KV.KEYS, with the deleted keys
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.arguments import Convert, content_type, integer_option, parse_cursor, parse_integer

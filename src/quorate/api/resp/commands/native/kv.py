@@ -21,8 +21,6 @@ context`. The empty context means `ABSENT`. If the condition fails, the reply is
 without another read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, cast
 

@@ -16,8 +16,6 @@ The page options are LIMIT n, CURSOR c and TIMEOUT ms. With PARTIAL, the reply e
 replicas have answered. With WARN, it ends with yet another, which is an empty string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 The node that receives KV.RELAY checks the rights and writes the audit log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorate.api.resp import replies

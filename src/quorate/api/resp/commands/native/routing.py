@@ -1,7 +1,5 @@
 """The commands with which clients find out where they are: KV.CLUSTER, the handler of KV.RING, and ACL WHOAMI."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import UNSET

@@ -10,8 +10,6 @@ The reply is OK if no key has changed since its context. Otherwise nothing is wr
 snapshot of the keys with an `IF`, each as KV.GET returns it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ One copy of a write stands for Redis's master, and the others for its replicas. 
 AOF and the RDB file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

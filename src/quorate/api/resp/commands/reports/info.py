@@ -3,8 +3,6 @@
 At a host's shared address, the figures cover all its workers.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

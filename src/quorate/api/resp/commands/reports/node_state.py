@@ -1,7 +1,5 @@
 """A node's own part of INFO, SLOWLOG and CONFIG SET, for its clients and for its host's supervisor."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Mapping

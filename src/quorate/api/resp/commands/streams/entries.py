@@ -1,7 +1,5 @@
 """XADD, XRANGE and the other commands on entries."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """XGROUP, and the commands on pending entries."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorate.api.resp import replies

@@ -1,7 +1,5 @@
 """XREAD and XREADGROUP. With BLOCK, `api.resp.blocked` does the waiting."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Unpack

@@ -1,7 +1,5 @@
 """Parsers and encoders that the commands on streams share. Errors begin with Redis's wording."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

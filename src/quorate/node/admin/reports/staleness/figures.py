@@ -9,8 +9,6 @@ If k measurements show no stale read, up to 3/k of reads may still be stale, at 
 `resolution`. If R + W > N, reads are `certain` to be fresh, because the quorums overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate
 from typing import Any

@@ -4,8 +4,6 @@ One computation runs at a time, in slices of about a millisecond, and its result
 Round trips to peers do not show how long the coordinator's local write takes, so this module times a few local commits.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec import UNSET, convert

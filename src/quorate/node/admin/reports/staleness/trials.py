@@ -10,8 +10,6 @@ chance.
 Trials leave out reads on the write's own coordinator, which are never stale. `figures` accounts for them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 
