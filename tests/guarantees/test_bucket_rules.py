@@ -4,7 +4,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
-from quorate.node.common.parts.write_gate import WriteGate
+from quorate.node.common.writes.write_gate import WriteGate
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from quorate.base.limits import STALENESS_GENERATION_MS, STALENESS_PEER_SAMPLES_MIN
 from quorate.node.admin.reports.staleness.figures import configurations, links_of, resolution
 from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS, Link, Trials, compute_lags
-from quorate.node.common.parts.one_way_latencies import (
+from quorate.node.common.peers.one_way_latencies import (
     BUCKET_LOWER_BOUNDS_MS,
     BUCKETS,
     LatencySampler,

@@ -11,7 +11,7 @@ from quorate.base.tasks import Tasks
 
 class SteadyClock:
     """The `Clock` that a node and its front ends use. It shows the system's wall clock while that is near the hosts'
-    median (`node.common.parts.clocks`). Otherwise, as after a jump, the time continues from the monotonic clock.
+    median (`node.common.peers.clocks`). Otherwise, as after a jump, the time continues from the monotonic clock.
 
     Any request can destroy data with a wrong time. Two hours ahead, a read deletes a live key, and INCR restarts a
     counter. Two hours behind, EXPIRE deletes its key. A periodic check comes too late, so every reading is checked.

@@ -1,4 +1,4 @@
-"""What front ends need to know about `max_size` and `maxmemory` (`node.common.parts.quotas`)."""
+"""What front ends need to know about `max_size` and `maxmemory` (`node.common.limits.quotas`)."""
 
 from collections import Counter
 from collections.abc import Callable

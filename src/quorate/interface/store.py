@@ -146,7 +146,7 @@ class HistoryBounds(NamedTuple):
 
 
 class Gate(Protocol):
-    """The rules by which buckets refuse requests (`node.common.parts.write_gate`)."""
+    """The rules by which buckets refuse requests (`node.common.writes.write_gate`)."""
 
     def table_buckets(self) -> Mapping[bytes, None]:
         """The buckets that are reserved for DynamoDB's API (`data.tables.internal_keys`)."""

@@ -41,7 +41,7 @@ from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.messages import FarWrite
 from quorate.node.consistent.messages import LocalRead
 from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush, PagesRead
 from quorate.replica.registers.messages import Accept, EditedAccept, GroupMessage, Promise

@@ -19,8 +19,11 @@ from quorate.node.available.multi_puts import messages as multi_puts
 from quorate.node.common.buckets import messages as buckets
 from quorate.node.common.disks import messages as disks
 from quorate.node.common.introductions import messages as peers
+from quorate.node.common.limits import messages as size_limits
 from quorate.node.common.links import messages as links
-from quorate.node.common.parts import messages as regions
+from quorate.node.common.peers import messages as node_peers
+from quorate.node.common.regions import messages as regions
+from quorate.node.common.writes import messages as late_attempts
 from quorate.node.consistent import messages as consensus
 from quorate.node.consistent.transactions import messages as transactions
 from quorate.node.queries.indexes import messages as indexes
@@ -60,7 +63,10 @@ CODEC: Final = Codec(
     notifications,
     pages,
     peers,
+    node_peers,
+    size_limits,
     regions,
+    late_attempts,
     reports,
     retries,
     tombstones,

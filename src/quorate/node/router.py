@@ -43,10 +43,10 @@ from quorate.node.cold_requests import ColdRequests
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import KeyQueues, WaitingRequest
-from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.parts.pressure import may_outlast_limit
+from quorate.node.common.peers.node_peers import NodePeers
+from quorate.node.common.peers.pressure import may_outlast_limit
 from quorate.node.common.requests.admission import Admission, needs_consensus_failure
+from quorate.node.common.writes.key_queues import KeyQueues, WaitingRequest
 from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
 from quorate.node.consistent.local_reads import LocalReads
 from quorate.replica.storage import NodeStorage

@@ -27,7 +27,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import VersionVector
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import regions_of
-from quorate.node.common.parts.cross_region import FAR_TIMEOUT_MS
+from quorate.node.common.regions.cross_region import FAR_TIMEOUT_MS
 from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKET_EXPIRING, BUCKET_REGISTERS
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.fault_kinds import DEAD_HOST, LARGE_HOST, MEMBERSHIP, ONE_DOWN, PROPERTIES

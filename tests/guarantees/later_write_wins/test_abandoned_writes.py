@@ -8,7 +8,7 @@ from quorate.base.admission.limit import Limit
 from quorate.dynamo.quorum.messages import ReadReply, Write
 from quorate.interface.store import ExpiryRequest
 from quorate.node.available.expiry.forward import forward_expiry
-from quorate.node.common.parts.messages import WaitingAsk, WaitingReply
+from quorate.node.common.peers.messages import WaitingAsk, WaitingReply
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import pause, start

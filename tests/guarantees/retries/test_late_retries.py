@@ -11,7 +11,7 @@ from quorate.base.limits import ENDED_MAX
 from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
-from quorate.node.common.parts import late_attempts
+from quorate.node.common.writes import late_attempts
 from quorate.replica.retries.deduplication_store import ENTRY_ROW_PREFIX, IN_DOUBT_ROW_PREFIX
 from quorate.replica.retries.messages import DeduplicationAsk
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS

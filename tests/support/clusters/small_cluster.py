@@ -24,7 +24,7 @@ from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.heartbeats import OVERDUE_MS
 from quorate.net.messages import PeerMessage
-from quorate.node.common.parts.pressure import may_outlast_limit
+from quorate.node.common.peers.pressure import may_outlast_limit
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack

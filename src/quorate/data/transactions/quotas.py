@@ -1,7 +1,7 @@
 """Refuses a transaction, or a write of several keys, as a whole if it would grow a full bucket.
 
 A transaction is judged by its net effect, because many that free space also write: LMOVE pushes, LTRIM may rewrite its
-list, and XREADGROUP notes its deliveries. The store checks single puts (`node.common.parts.write_gate`).
+list, and XREADGROUP notes its deliveries. The store checks single puts (`node.common.writes.write_gate`).
 """
 
 from collections import Counter

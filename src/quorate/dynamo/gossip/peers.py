@@ -28,7 +28,7 @@ RETURN_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
 
 
 class Peers:
-    """One node's connections, requests in flight and failure detector. `node.common.parts.peers.NodePeers` extends
+    """One node's connections, requests in flight and failure detector. `node.common.peers.node_peers.NodePeers` extends
     it."""
 
     def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: ClusterView) -> None:

@@ -167,8 +167,8 @@ def decide(facts: PutFacts) -> Verdict:
 
 def _guard_fallbacks(facts: PutFacts) -> Verdict | None:
     """A read of two replicas can miss a write that only the third and a fallback hold. So fallbacks count only in a
-    partition: when no further replica is expected (`node.common.parts.outages`), and another host cannot reach one
-    either (`node.common.parts.indirect_requests`)."""
+    partition: when no further replica is expected (`node.common.peers.outages`), and another host cannot reach one
+    either (`node.common.peers.indirect_requests`)."""
     if not facts.expected and not facts.unconfirmed:
         return None
     if not facts.has_timed_out:

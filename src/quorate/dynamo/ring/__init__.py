@@ -14,7 +14,7 @@ To add a bucket property:
 2. In that file, add it as the last field of `BucketSettings` (default `None`) and `BucketProperties` (default `UNSET`),
    and to `BucketSettings.over`. These defaults keep it out of the ring and of replies until someone sets it.
 3. If requests need it, give it an attribute in `view`, which is compiled.
-4. Enforce a rule for writes in `node/common/parts/write_gate.py`. If a change must restart background work on the
+4. Enforce a rule for writes in `node/common/writes/write_gate.py`. If a change must restart background work on the
    bucket, compare it in `metadata/ring_changes.py`.
 5. Run `make docs`.
 """

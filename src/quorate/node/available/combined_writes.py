@@ -13,7 +13,8 @@ Invariants:
 - The client of a replaced SET gets a context that covers nothing, because it has not seen the stored value.
 - A write with an operation id is never combined: the replicas must store that id to recognise its retries.
 
-Rejected: `node.common.parts.key_queues`. Behind one silent replica, its requests would time out without trying another.
+Rejected: `node.common.writes.key_queues`. Behind one silent replica, its requests would time out without trying
+another.
 """
 
 from functools import partial

@@ -12,7 +12,7 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.view import NodeView
-from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.peers.node_peers import NodePeers
 from quorate.node.common.requests.admission import request_of
 
 

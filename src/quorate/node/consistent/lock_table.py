@@ -19,7 +19,7 @@ from quorate.base.failure import Code, Failure
 from quorate.base.limits import CHANGES_WAITING_MAX, FIRM_LOCK_MS, INTENT_PATIENCE_MS, INTENT_WAIT_MS_MAX
 from quorate.dynamo.requests import GetRequest
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, Check, Commit, Discard, Guard, LockedWrite, Prepare, Release, Reserve, Step
 from quorate.values.transactions.intents import DONE, REFUSED

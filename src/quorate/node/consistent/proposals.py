@@ -10,7 +10,7 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.metadata.view import NodeView
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.replica.new_versions import NodeVersions
 from quorate.values.plain.operations import OUTCOME_FORGOTTEN
 from quorate.values.registers.register_types import Ballot, Register

@@ -7,7 +7,7 @@ id out.
 
 So each node that stores such a write also stores *deduplication entries*, outside the record (`deduplication_store`).
 If a record has a later attempt, and another sibling's list is full, the nodes are asked for entries about that attempt
-(`node.common.parts.late_attempts`). If an entry exists, the put's name goes back into the list, and hides the attempt.
+(`node.common.writes.late_attempts`). If an entry exists, the put's name goes back into the list, and hides the attempt.
 
 Two alternatives are worse. An unbounded list would have to be stored and sent by every write. Refusing the retry would
 make every network partition fail the puts in flight.

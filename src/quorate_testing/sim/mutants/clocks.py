@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from quorate.node.common.parts.clocks import Clocks
-from quorate.node.common.parts.median_time import Reading
+from quorate.node.common.peers.clocks import Clocks
+from quorate.node.common.peers.median_time import Reading
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.rounds import Read
 from quorate_testing.sim.base.options import SimOptions

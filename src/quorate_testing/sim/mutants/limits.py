@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from quorate.metadata.size_limits import SizeLimit
-from quorate.node.common.parts import eviction_shares, limit_survey, quotas
+from quorate.node.common.limits import eviction_shares, limit_survey, quotas
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.limits.judge import CHECK_NAME
 from quorate_testing.sim.limits.victims import VICTIMS_CHECK_NAME

@@ -1,8 +1,8 @@
 """Planted bugs that let one faulty host change an answer."""
 
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.node.common.parts.indirect_requests import IndirectRequests
-from quorate.node.common.parts.outages import Outages
+from quorate.node.common.peers.indirect_requests import IndirectRequests
+from quorate.node.common.peers.outages import Outages
 from quorate.values.crdt.claims import Rivals
 from quorate.values.plain import second_round
 from quorate.values.versions import algebra

@@ -8,7 +8,7 @@ from quorate.data.transactions import one_key
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.available.merging import batches
 from quorate.node.available.merging.pending_write import PendingWrite
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.batch_steps import KeyState
 from quorate.values.crdt import conditions, removals
 from quorate.values.elements.changes import CLEAR, REMOVE

@@ -6,8 +6,8 @@ from typing import Any, Final
 from quorate.dynamo.handoff import Handoff
 from quorate.dynamo.ring.view import Placement
 from quorate.metadata import view as node_view
-from quorate.node.common.parts import cross_region as replication
-from quorate.node.common.parts.cross_region import CrossRegionReplication
+from quorate.node.common.regions import cross_region as replication
+from quorate.node.common.regions.cross_region import CrossRegionReplication
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.fault_kinds import DAYS, REGION_CUT, REGION_DOWN

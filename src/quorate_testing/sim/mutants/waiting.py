@@ -4,7 +4,7 @@ from typing import Any
 
 from quorate.api.client_presence import WAIT_MS, ClientPresence
 from quorate.base.admission.limit import Limit
-from quorate.node.common.parts.pressure import NodePressure
+from quorate.node.common.peers.pressure import NodePressure
 from quorate.node.common.requests.forward import RepeatById
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.options import SimOptions

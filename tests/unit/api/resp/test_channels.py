@@ -10,7 +10,7 @@ from quorate.dynamo.gossip.gossip import GossipMessage
 from quorate.interface.notifications import messages
 from quorate.interface.notifications.channels import CHANNEL
 from quorate.interface.notifications.messages import ChannelMessage, KeysChanged, Listen, SubscribersAsk
-from quorate.node.common.parts.messages import HoldingsAsk
+from quorate.node.common.limits.messages import HoldingsAsk
 from quorate.node.queries.channels.directories import Directories
 from quorate.node.queries.channels.registry import CACHED_MS
 from quorate.node.queries.notifications.service import LEASE_MS

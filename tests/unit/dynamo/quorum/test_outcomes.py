@@ -12,7 +12,7 @@ from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.quorum.messages import HintedWrite, Write
 from quorate.dynamo.requests import PutResult
 from quorate.node.admin.peers.stopping import STOPPING_PEER_AVOIDED_MS
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.messages import FarWrite
 from quorate.replica.retries.recent_operations import GENERATION_ENTRIES_MAX
 from quorate.values.elements.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.values.elements.elements import COUNTER

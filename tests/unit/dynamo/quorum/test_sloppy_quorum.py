@@ -13,7 +13,7 @@ from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import Status
 from quorate.node.available.plain.replacing import PlainPut
-from quorate.node.common.parts.outages import QUIET_MS
+from quorate.node.common.peers.outages import QUIET_MS
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.observers.record_invariants import check
 from tests.support.clusters.small_cluster import SmallCluster

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.node.common.parts.cache_ceiling import CacheCeiling
+from quorate.node.common.limits.cache_ceiling import CacheCeiling
 
 
 @pytest.mark.parametrize(

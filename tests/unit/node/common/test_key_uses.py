@@ -1,6 +1,6 @@
 """The table of recent uses is bounded."""
 
-from quorate.node.common.parts.key_uses import GENERATION_BYTES_MAX, KeyUses
+from quorate.node.common.limits.key_uses import GENERATION_BYTES_MAX, KeyUses
 
 
 def test_only_keys_that_are_used_again_outlast_two_generations():

@@ -13,7 +13,7 @@ from quorate.interface.membership import Join
 from quorate.interface.reports.bucket_sizes import Size, SizesRequest
 from quorate.interface.store import KeysRequest
 from quorate.net.waits import run
-from quorate.node.common.parts.messages import SizesAsk
+from quorate.node.common.limits.messages import SizesAsk
 from quorate.node.queries.listing.messages import Scan
 from quorate.replica.sizes.counters import TALLIES_MAX
 from quorate.storage.envelope import unpack

@@ -7,7 +7,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.failure import Failure
 from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
-from quorate.node.common.parts.write_holds import WAIT_MS_MAX
+from quorate.node.common.writes.write_holds import WAIT_MS_MAX
 from quorate.server.runtime.compactor import READ_ONLY_BACKLOG, SLOW_DOWN_BACKLOG, limit_writes
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster

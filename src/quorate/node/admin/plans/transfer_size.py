@@ -17,7 +17,7 @@ from quorate.metadata.placement.pin_sizes import BucketSizes, large_pins, pin_na
 from quorate.metadata.placement.stages import begin_plan
 from quorate.metadata.plans.plan import Plan, Share
 from quorate.metadata.workers import named_hosts
-from quorate.node.common.parts.sizes import Sizes, sizes_by_name
+from quorate.node.common.limits.sizes import Sizes, sizes_by_name
 
 UNEVEN_FRACTION: Final = 0.25
 MOVES_SHOWN_MAX: Final = 16

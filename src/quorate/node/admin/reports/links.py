@@ -4,7 +4,7 @@ from quorate.interface.reports.documents import LinkStatus, MemberStatus, Unstab
 from quorate.interface.reports.node_report import LinkReport
 from quorate.node.common.context import NodeContext
 from quorate.node.common.links.service import Destination
-from quorate.node.common.parts.backlogs import Backlog
+from quorate.node.common.regions.backlogs import Backlog
 
 BEHIND_S = 2.0
 """A link with a smaller lag is keeping up."""

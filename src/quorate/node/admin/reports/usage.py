@@ -29,8 +29,8 @@ from quorate.metadata.users import DEFAULT_USER
 from quorate.node.admin.reports.overload import overload_report
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.limit_survey import Measure
-from quorate.node.common.parts.sizes import REFRESH_MS
+from quorate.node.common.limits.limit_survey import Measure
+from quorate.node.common.limits.sizes import REFRESH_MS
 from quorate.replica.sizes.counters import OTHERS
 
 WRITERS_MAX: Final = 512

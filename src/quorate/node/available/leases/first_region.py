@@ -36,8 +36,8 @@ from quorate.node.available.leases.quorum_lease import (
     first_region_replicas,
     no_majority_failure,
 )
-from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.messages import FarWrite
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.replica.lease_table import HOLD_MS, TAKE
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.takes import CompletionRecord

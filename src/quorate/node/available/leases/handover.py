@@ -20,7 +20,7 @@ from quorate.node.available.leases.lease_rules import Refusal
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, QuorumLease, region_replicas, take_replicas
 from quorate.node.available.leases.service import Leases
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.crdt.taken_versions import TakeTracker, completion_of
 from quorate.values.crdt.takes import CompletionRecord, Take
 from quorate.values.crdt.writes import ElementWrite

@@ -15,7 +15,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.ring.view import Placement
 from quorate.node.available.leases.quorum_lease import no_majority_failure
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.elements.changes import CLEAR, EXCHANGE, LOCK_SOURCE, PATCH, REQUIRE_UNCHANGED, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.leased_writes import depends_on_condition, may_read_and_reset, needs_lease, takes_data

@@ -28,7 +28,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS, Status
 from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.pressure import RECHECK_MS
+from quorate.node.common.peers.pressure import RECHECK_MS
 from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, LeaseTable
 from quorate.replica.retries.deduplication import attempts_in_doubt, siblings_in
 

@@ -4,8 +4,8 @@ That node is outside the bucket's regions, is not a replica of the key in a `str
 must not forward the write: a retry could arrive after another client's pop, and so deliver a member twice.
 
 Instead it builds a record in memory, under a new actor, and sends that to the replicas
-(`node.common.parts.cross_region`). Receiving the same record again has no effect, even after a pop. The record gets the
-timestamp and TTL that the key had when it was last read.
+(`node.common.regions.cross_region`). Receiving the same record again has no effect, even after a pop. The record gets
+the timestamp and TTL that the key had when it was last read.
 """
 
 from typing import Final

@@ -29,9 +29,9 @@ from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, witnesses_for
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.path import Path
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.batch_steps import BatchNeed, BatchStep, state_of
 from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.elements.changes import CLEAR, DELETE, Change

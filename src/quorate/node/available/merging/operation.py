@@ -78,8 +78,8 @@ from quorate.node.available.plain.put import (
 )
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
-from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.rules import rules_of
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers

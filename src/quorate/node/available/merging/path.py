@@ -20,10 +20,10 @@ from quorate.node.available.merging.batches import KeyBatches
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, too_few_replicas_failure, witnesses_for
 from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
-from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.admission import Admission, is_for_register, request_of
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.common.requests.path import Path
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.crdt.removals import is_targeted
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest

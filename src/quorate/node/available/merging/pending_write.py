@@ -21,8 +21,8 @@ from quorate.node.available.leases.lease_rules import refused_resets
 from quorate.node.available.leases.quorum_lease import QuorumLease
 from quorate.node.available.leases.service import Leases
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
-from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.path import Path
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.replica.pages.messages import PagesPush
 from quorate.values.collections.long_writes import try_rebase
 from quorate.values.collections.partial_records import PartialRecord, RecordWrite

@@ -22,7 +22,7 @@ from quorate.net.messages import NO_PREVIOUS, PeerReply, Status
 from quorate.node.available.plain.put import ExtendedPut, SecondRound, witnesses_for
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.crdt.edits import edits_between
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.results import written_context

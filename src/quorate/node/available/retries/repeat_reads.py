@@ -26,8 +26,8 @@ from quorate.net.waits import Wait, run, together
 from quorate.node.available.retries.forwarded import is_repeated_delete
 from quorate.node.available.retries.repeats import is_repeat, is_within_call, lacks_versions, needs_version
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.late_attempts import ReplacementQuestion
 from quorate.node.common.requests.admission import request_of
+from quorate.node.common.writes.late_attempts import ReplacementQuestion
 from quorate.replica.new_versions import FirstRound
 from quorate.replica.retries.deduplication import covered_entries, may_have_dropped_since
 from quorate.storage.commit_queue import no_waiter

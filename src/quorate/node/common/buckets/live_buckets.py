@@ -25,8 +25,8 @@ from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.node.common.component import Component
-from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.parts.write_gate import WRITING_STEPS
+from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.write_gate import WRITING_STEPS
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Guard, Reserve

@@ -40,7 +40,7 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     (`node.consistent.transactions.emptied_check`).
     """
     confirmed_ms: Count = 0
-    """The time that the node uses, if other hosts have confirmed it (`node.common.parts.clocks`). Since level 16."""
+    """The time that the node uses, if other hosts have confirmed it (`node.common.peers.clocks`). Since level 16."""
 
     def check(self, checks: Checks) -> None:
         checks.partitions(self.stamps)

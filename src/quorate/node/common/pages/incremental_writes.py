@@ -12,7 +12,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Code, Failure
 from quorate.net.waits import Wait, pause, run, within
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.collections.long_writes import precompute_in_steps
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import roots_of

@@ -14,7 +14,7 @@ from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.buckets.new_siblings import may_add_sibling, reply_after_check
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.quotas import EVICTION_BEHIND
+from quorate.node.common.limits.quotas import EVICTION_BEHIND
 from quorate.values.elements.changes import IF_KEY_PRESENT
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest

@@ -15,9 +15,9 @@ from quorate.dynamo.versions.record_types import TOMBSTONE
 from quorate.net.messages import ABSENT_DIGEST, Status
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.indirect_requests import Answer, IndirectTally
-from quorate.node.common.parts.late_attempts import question_about
+from quorate.node.common.peers.indirect_requests import Answer, IndirectTally
 from quorate.node.common.requests.rules import rules_of
+from quorate.node.common.writes.late_attempts import question_about
 from quorate.storage.element_types import Expiry
 from quorate.storage.envelope import digest_of
 from quorate.values.plain.results import got

@@ -15,9 +15,9 @@ from quorate.dynamo.quorum.forward import ForwardTarget
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.codec import weigh_elements
-from quorate.node.common.parts.messages import ForwardInquiry
-from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.parts.pressure import NodePressure
+from quorate.node.common.peers.messages import ForwardInquiry
+from quorate.node.common.peers.node_peers import NodePeers
+from quorate.node.common.peers.pressure import NodePressure
 
 RESULTS_KEPT_MAX: Final = 4_096
 _RESULT_BYTES_MAX: Final = 4 * KIB

@@ -9,7 +9,7 @@ from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.routing import Routing
 from quorate.metadata.placement.regions import format_region
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
-from quorate.node.common.parts.pressure import RECHECK_MS
+from quorate.node.common.peers.pressure import RECHECK_MS
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.values.elements.changes import adds_data
 from quorate.values.transactions.protocol import is_ordinary

@@ -29,7 +29,7 @@ from quorate.net.waits import Wait, pause, wait_ignoring_errors
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.incremental_writes import precompute_write
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.commit_checks import (
     is_outdated,
     log_position_hash,

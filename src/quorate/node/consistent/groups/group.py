@@ -14,7 +14,7 @@ from typing import Final
 from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Failure
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.election import Election
 from quorate.node.consistent.groups.executor import Executor, Job, fail, no_majority_text
 from quorate.node.consistent.groups.handover import EntryCopier, copy_targets

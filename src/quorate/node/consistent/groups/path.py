@@ -25,10 +25,10 @@ from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.interface.store import ExpiryRequest, ExpiryResult
-from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.node.common.parts.pressure import RESENT_BYTES_MAX
+from quorate.node.common.peers.pressure import RESENT_BYTES_MAX
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.executor import Job, no_majority_text
 from quorate.node.consistent.groups.get import RegisterGet
 from quorate.node.consistent.groups.leased_gets import LeaderGets

@@ -15,7 +15,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.pressure import RECHECK_MS
+from quorate.node.common.peers.pressure import RECHECK_MS
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import refused_put
 

@@ -18,8 +18,8 @@ from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.quorum.request_outcomes import outcome_of
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.forward import Forwarder
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.progress import Progress, State
 from quorate.replica.registers.messages import REPLIES_MAX, LeaderSynced
 from quorate.replica.registers.tail import Tail

@@ -19,7 +19,7 @@ from quorate.base.admission.limit import BACKGROUND, Limit
 from quorate.base.keyspace import split_storage_key
 from quorate.net.waits import Wait, concurrently, pause, run
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.lock_table import LockTable
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.steps import ask_primary, convert_in_slices, send_to_all

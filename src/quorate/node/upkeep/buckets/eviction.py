@@ -1,8 +1,8 @@
-"""Evicts keys from caches that are above their size (`node.common.parts.quotas`).
+"""Evicts keys from caches that are above their size (`node.common.limits.quotas`).
 
 The first replica that can count a partition evicts from it, so the next one takes over from a failed node. It takes a
 sample (`eviction_sampler`), asks the other replicas when they have last served those keys, and ranks them
-(`eviction_ranking`). The members then compare their rankings (`node.common.parts.eviction_shares`).
+(`eviction_ranking`). The members then compare their rankings (`node.common.limits.eviction_shares`).
 
 An eviction is a conditional delete (`node.common.conditional_delete`), so it spares every write after the sample.
 """
@@ -25,10 +25,10 @@ from quorate.net.waits import Wait, run, together
 from quorate.node.common.component import Component
 from quorate.node.common.conditional_delete import delete_if_unchanged
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.key_uses import MISDATED_MS
-from quorate.node.common.parts.limit_survey import Measure
-from quorate.node.common.parts.messages import USES_KEYS_MAX, RankHistogram, UsesAsk, UsesReply
-from quorate.node.common.parts.quotas import Excess
+from quorate.node.common.limits.key_uses import MISDATED_MS
+from quorate.node.common.limits.limit_survey import Measure
+from quorate.node.common.limits.messages import USES_KEYS_MAX, RankHistogram, UsesAsk, UsesReply
+from quorate.node.common.limits.quotas import Excess
 from quorate.node.upkeep.buckets.eviction_ranking import CANDIDATES_MAX, Ranking, rank_candidates, ranks_by_expiry
 from quorate.node.upkeep.buckets.eviction_sampler import Candidate, Coverage, Sampler
 from quorate.replica.sizes.meter import NEVER

@@ -1,12 +1,12 @@
-"""Orders a sample by a limit's policy, and summarises it for other members (`node.common.parts.eviction_shares`)."""
+"""Orders a sample by a limit's policy, and summarises it for other members (`node.common.limits.eviction_shares`)."""
 
 from operator import attrgetter, itemgetter
 from typing import Final
 
 from quorate.base.ranges import COUNT_MAX
 from quorate.metadata.size_limits import SizeLimit
-from quorate.node.common.parts.eviction_shares import similar_rank_max
-from quorate.node.common.parts.messages import RANK_BINS_MAX, RankHistogram
+from quorate.node.common.limits.eviction_shares import similar_rank_max
+from quorate.node.common.limits.messages import RANK_BINS_MAX, RankHistogram
 from quorate.node.upkeep.buckets.eviction_sampler import Candidate, Coverage
 from quorate.replica.sizes.meter import NEVER
 

@@ -7,7 +7,7 @@ from quorate.dynamo.handoff import HINTS_PER_STEP_MAX, PASS_INTERVAL_MS, Deliver
 from quorate.dynamo.store.hint import Hint, split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.messages import FarWrite
 from quorate.values.registers.registers import trace_in
 
 

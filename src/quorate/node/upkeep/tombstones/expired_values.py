@@ -37,7 +37,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.conditional_delete import delete_if_unchanged
 from quorate.node.common.context import NodeContext
 from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
-from quorate.node.common.parts.messages import IndirectReply
+from quorate.node.common.peers.messages import IndirectReply
 from quorate.node.common.requests.rules import rules_of
 from quorate.node.consistent.groups.service import Groups
 from quorate.replica.sizes.meter import earliest_expiry_ms

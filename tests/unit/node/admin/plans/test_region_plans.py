@@ -15,7 +15,7 @@ from quorate.metadata.placement.regions import owners_by_region
 from quorate.metadata.plans.plan import plan_join, plan_leave, plan_rename, plan_replace, start
 from quorate.net.messages import PeerMessage
 from quorate.node.admin.service import LINGER_MAX_MS
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.messages import FarWrite
 from quorate.node.upkeep.repair.bootstrap import FIRST_REPLICA_WAIT_MS
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsTreesAsk
 from tests.property.transition_model import member

@@ -12,7 +12,7 @@ from quorate.dynamo.quorum.batch_messages import WriteBatch
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, ReadReply, Write
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.available.leases.messages import CompletionsWrite, LeaseReply, TakePrepareReply
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.messages import FarWrite
 from quorate.replica import completion_store
 from quorate.values.crdt.messages import PartialWrite
 from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS

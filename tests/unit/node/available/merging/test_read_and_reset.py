@@ -8,7 +8,7 @@ import pytest
 from quorate.dynamo.quorum.messages import ReadReply, Write
 from quorate.net.messages import PeerMessage
 from quorate.node.available.leases.messages import LeaseAsk
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.messages import FarWrite
 from tests.support.clusters.redis_cluster import (
     AP,
     EU,

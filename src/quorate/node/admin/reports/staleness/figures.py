@@ -16,7 +16,7 @@ from typing import Any
 from quorate.base.limits import STALENESS_PEER_SAMPLES_MIN
 from quorate.base.measures import QUANTILES
 from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS, LagCounts, Link, Trials
-from quorate.node.common.parts.one_way_latencies import (
+from quorate.node.common.peers.one_way_latencies import (
     BUCKET_LOWER_BOUNDS_MS,
     LatencySampler,
     LatencySummary,

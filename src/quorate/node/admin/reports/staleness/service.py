@@ -31,7 +31,7 @@ from quorate.node.admin.reports.staleness.figures import configurations, links_o
 from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS, Trials
 from quorate.node.common.component import Component, Reply
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.one_way_latencies import LatencySummary
+from quorate.node.common.peers.one_way_latencies import LatencySummary
 
 _BucketKind = tuple[int, bool]
 """A bucket's n, and whether its writes are fsynced. Buckets that agree in both share one simulation."""

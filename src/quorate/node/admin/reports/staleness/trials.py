@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from quorate.node.common.parts.one_way_latencies import BUCKETS, LatencySampler, bucket_of
+from quorate.node.common.peers.one_way_latencies import BUCKETS, LatencySampler, bucket_of
 
 REPORTED_DELAYS_MS = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0)
 """The times after a write's acknowledgement at which the share of fresh reads is reported."""

@@ -23,7 +23,7 @@ from quorate.dynamo.gossip.answers import Answers, GatherOperation, serve_questi
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.net.messages import Status
-from quorate.node.common.parts.messages import WaitingAsk, WaitingReply
+from quorate.node.common.peers.messages import WaitingAsk, WaitingReply
 
 _ANSWER_MS: Final = 500
 """The key's other writes wait too, so a silent sender must leave them a part of their time limit."""

@@ -4,8 +4,8 @@ import pytest
 
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.common.parts.median_time import Reading, corrected_offset_ms, median_of
-from quorate.node.common.parts.messages import ClockAsk, ClockReading
+from quorate.node.common.peers.median_time import Reading, corrected_offset_ms, median_of
+from quorate.node.common.peers.messages import ClockAsk, ClockReading
 from quorate.values.elements.changes import IF_ABSENT
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster, no_messages

@@ -12,8 +12,8 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.calls.reports import LocateKey
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.net.messages import Status
-from quorate.node.common.parts.cross_region import _RelayedWrite
-from quorate.node.common.parts.messages import FarWrite
+from quorate.node.common.regions.cross_region import _RelayedWrite
+from quorate.node.common.regions.messages import FarWrite
 from tests.support.clusters.bootstrap_cluster import fill_disks
 from tests.support.clusters.small_cluster import SmallCluster
 

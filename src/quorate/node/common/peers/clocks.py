@@ -22,8 +22,8 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.buckets import majority
 from quorate.metadata.view import NodeView
-from quorate.node.common.parts.median_time import HOSTS_FOR_MEDIAN, Reading, corrected_offset_ms, has_median, median_of
-from quorate.node.common.parts.messages import ClockAsk, ClockReading
+from quorate.node.common.peers.median_time import HOSTS_FOR_MEDIAN, Reading, corrected_offset_ms, has_median, median_of
+from quorate.node.common.peers.messages import ClockAsk, ClockReading
 
 _CLOCK_ADVICE: Final = "Correct the clock, and run chrony or systemd-timesyncd on all hosts"
 

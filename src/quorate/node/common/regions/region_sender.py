@@ -20,7 +20,7 @@ from quorate.metadata.view import NodeView
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import pause, run
 from quorate.node.common.links.service import Links
-from quorate.node.common.parts.messages import FarEdits, FarWrite
+from quorate.node.common.regions.messages import FarEdits, FarWrite
 from quorate.replica.pages.differences import PageDifference
 from quorate.replica.pages.messages import PagesPush
 from quorate.replica.storage import NodeStorage

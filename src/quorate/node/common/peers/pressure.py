@@ -15,9 +15,9 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_MAX_MS,
 )
 from quorate.dynamo.parts import Parts
-from quorate.node.common.parts.outages import QUIET_MS
-from quorate.node.common.parts.peers import NodePeers
-from quorate.node.common.parts.waiting_clients import ask_senders
+from quorate.node.common.peers.node_peers import NodePeers
+from quorate.node.common.peers.outages import QUIET_MS
+from quorate.node.common.peers.waiting_clients import ask_senders
 from quorate.values.elements.changes import long_write_ms
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_ordinary

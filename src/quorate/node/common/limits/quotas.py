@@ -20,11 +20,11 @@ from quorate.metadata.redis_settings import NO_EVICTION
 from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit, limit_names, size_limits
 from quorate.metadata.table_names import is_table_bookkeeping
 from quorate.metadata.view import NodeView
-from quorate.node.common.parts.cache_ceiling import CacheCeiling
-from quorate.node.common.parts.eviction_shares import Share, StallWatch, share_by_rank, share_by_size
-from quorate.node.common.parts.key_uses import MISDATED_MS, KeyUses
-from quorate.node.common.parts.limit_survey import LimitSurvey, Measure
-from quorate.node.common.parts.sizes import Sizes
+from quorate.node.common.limits.cache_ceiling import CacheCeiling
+from quorate.node.common.limits.eviction_shares import Share, StallWatch, share_by_rank, share_by_size
+from quorate.node.common.limits.key_uses import MISDATED_MS, KeyUses
+from quorate.node.common.limits.limit_survey import LimitSurvey, Measure
+from quorate.node.common.limits.sizes import Sizes
 from quorate.replica.sizes.counters import OTHERS
 from quorate.replica.storage import NodeStorage
 

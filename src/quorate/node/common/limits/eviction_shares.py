@@ -14,7 +14,7 @@ from math import inf
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from quorate.node.common.parts.limit_survey import Measure
+from quorate.node.common.limits.limit_survey import Measure
 
 AGE_TOLERANCE: Final = 0.25
 STALL_MS_MAX: Final = 8_000

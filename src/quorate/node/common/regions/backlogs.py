@@ -9,7 +9,7 @@ from quorate.base.ports import Clock
 from quorate.dynamo.store.hints import HintStore
 from quorate.metadata.view import NodeView
 from quorate.node.common.links.service import Destination, Links
-from quorate.node.common.parts.region_sender import RegionSender
+from quorate.node.common.regions.region_sender import RegionSender
 
 _SAMPLES_KEPT: Final = 15
 """Rates are averages over this many samples, which are a second apart."""

@@ -22,8 +22,8 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.interface.store import ExpiryRequest, KeysRequest
 from quorate.metadata.restores import RESTORING, restores_into
 from quorate.metadata.view import NodeView
-from quorate.node.common.parts.quotas import Quotas
-from quorate.node.common.parts.write_holds import WriteHolds
+from quorate.node.common.limits.quotas import Quotas
+from quorate.node.common.writes.write_holds import WriteHolds
 from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import takes_data

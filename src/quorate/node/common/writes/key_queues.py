@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.requests import GetRequest
-from quorate.node.common.parts.pressure import RECHECK_MS, NodePressure
+from quorate.node.common.peers.pressure import RECHECK_MS, NodePressure
 from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts_tree, is_long
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest

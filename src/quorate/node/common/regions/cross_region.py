@@ -38,10 +38,10 @@ from quorate.metadata.view import NodeView
 from quorate.net.codec import Codec
 from quorate.net.messages import Status
 from quorate.node.common.links.service import Links
-from quorate.node.common.parts import messages as region_messages
-from quorate.node.common.parts.backlogs import Backlogs
-from quorate.node.common.parts.messages import FarEdits, FarWrite
-from quorate.node.common.parts.region_sender import OnRegionStored, RegionSender, Transfer
+from quorate.node.common.regions import messages as region_messages
+from quorate.node.common.regions.backlogs import Backlogs
+from quorate.node.common.regions.messages import FarEdits, FarWrite
+from quorate.node.common.regions.region_sender import OnRegionStored, RegionSender, Transfer
 from quorate.replica.pages import messages as page_messages
 from quorate.replica.storage import NodeStorage
 from quorate.storage.envelope import digest_of

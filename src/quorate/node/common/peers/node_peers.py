@@ -9,11 +9,11 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
 from quorate.metadata.view import NodeView
-from quorate.node.common.parts.clocks import Clocks
-from quorate.node.common.parts.indirect_requests import IndirectRequests
-from quorate.node.common.parts.one_way_latencies import OneWayLatencies
-from quorate.node.common.parts.outages import Outages
-from quorate.node.common.parts.waiting_clients import LateWrites
+from quorate.node.common.peers.clocks import Clocks
+from quorate.node.common.peers.indirect_requests import IndirectRequests
+from quorate.node.common.peers.one_way_latencies import OneWayLatencies
+from quorate.node.common.peers.outages import Outages
+from quorate.node.common.peers.waiting_clients import LateWrites
 from quorate.values.versions.lost_contacts import LostContacts
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 

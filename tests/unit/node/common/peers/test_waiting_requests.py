@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.base.admission.limit import CLIENT, Limit
-from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 

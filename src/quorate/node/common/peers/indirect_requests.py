@@ -28,8 +28,8 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import Conflict, Read, ReadReply, Write, WriteReply
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
-from quorate.node.common.parts.messages import IndirectReply, IndirectRequest
-from quorate.node.common.parts.outages import QUIET_MS, Outages
+from quorate.node.common.peers.messages import IndirectReply, IndirectRequest
+from quorate.node.common.peers.outages import QUIET_MS, Outages
 from quorate.replica.pages.messages import PagesOffer
 from quorate.replica.storage import NodeStorage
 from quorate.values.pages.missing import LongMerge

@@ -26,8 +26,8 @@ from quorate.dynamo.versions.record import Dot, Record, VersionVector, encode_re
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import admission, pause
-from quorate.node.common.parts.messages import BacklogAsk
-from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.peers.node_peers import NodePeers
+from quorate.node.common.writes.messages import BacklogAsk
 from quorate.replica.retries.deduplication import attempts_in_doubt, covered_entries
 from quorate.replica.retries.deduplication_store import ENTRY_ROW_PREFIX
 from quorate.replica.retries.messages import DeduplicationAsk, DeduplicationReply

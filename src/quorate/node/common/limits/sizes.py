@@ -21,8 +21,8 @@ from quorate.metadata.placement.pin_sizes import spreading_advice
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, within
-from quorate.node.common.parts.messages import SizesAsk, SizesReply
-from quorate.node.common.parts.peers import NodePeers
+from quorate.node.common.limits.messages import SizesAsk, SizesReply
+from quorate.node.common.peers.node_peers import NodePeers
 from quorate.replica.sizes.counters import OTHERS
 from quorate.replica.sizes.recount import Recount
 from quorate.replica.sizes.sums import Sums, counting_member

@@ -27,8 +27,8 @@ from quorate.metadata.size_limits import ALL_DATABASES, SizeLimit
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import pause
-from quorate.node.common.parts.messages import HoldingsAsk, HoldingsReply, RankHistogram
-from quorate.node.common.parts.sizes import TIMEOUT_MS, Sizes
+from quorate.node.common.limits.messages import HoldingsAsk, HoldingsReply, RankHistogram
+from quorate.node.common.limits.sizes import TIMEOUT_MS, Sizes
 from quorate.replica.storage import NodeStorage
 
 _COMPARED_SHARE_MIN: Final = 0.4

@@ -1,0 +1,1 @@
+"""Replicates writes between regions. Read `cross_region` first."""
