@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.base.hyperloglog import estimate, registers_of
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.replica.registers.messages import Accepted, EditedAccept
+from quorate.replica.consensus.messages import Accepted, EditedAccept
 from tests.support.clusters.small_cluster import SmallCluster, messages_to, no_messages
 from tests.support.protocols.cluster_client import ClusterClient, call, server_of
 

@@ -3,10 +3,10 @@
 import sys
 
 from quorate._compiled import run_upon_sources
-from quorate.values.registers.register_values import RegisterValue
+from quorate.values.consensus.next_values import ConsensusValue
 from quorate_testing.trials.node import main
 
 if __name__ == "__main__":
     run_upon_sources()  # Compiled code cannot be patched.
-    RegisterValue._meets_condition = lambda self, request: True  # type: ignore[method-assign]
+    ConsensusValue._meets_condition = lambda self, request: True  # type: ignore[method-assign]
     sys.exit(main())

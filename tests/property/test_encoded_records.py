@@ -10,9 +10,9 @@ from quorate.dynamo.versions.record import Record, Sibling, decode_record, encod
 from quorate.dynamo.versions.record_types import TOMBSTONE
 from quorate.replica.sizes import meter
 from quorate.storage.element_types import Element, Expiry, Paged
+from quorate.values.consensus.record_types import Ballot
+from quorate.values.consensus.records import encode_consensus_record
 from quorate.values.elements.elements import EXPIRY, HASH
-from quorate.values.registers.register_types import Ballot
-from quorate.values.registers.registers import encode_register
 
 BY_ACTOR = attrgetter("actor")
 ACTOR = 1 << 48 | 5
@@ -46,7 +46,7 @@ def records(draw):
 
 @given(records(), st.booleans())
 def test_the_encoding_and_the_decoded_record_give_the_same_answers(written, has_ballot):
-    body = encode_register(written, Ballot(1, 1, 1, 1)) if has_ballot else encode_record(written)
+    body = encode_consensus_record(written, Ballot(1, 1, 1, 1)) if has_ballot else encode_record(written)
     record = decode_record(body)
     fast = meter.Meter()
     slow = meter.Meter()

@@ -11,8 +11,8 @@ from quorate.dynamo.versions.record import Context, Sibling
 from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
+from quorate.values.consensus.record_types import Ballot
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.registers.register_types import Ballot
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.support.project.sampling import examples
 

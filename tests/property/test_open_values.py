@@ -10,6 +10,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.values.collections.members import Members
+from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.elements.changes import (
     ADD,
     ASSIGN,
@@ -28,7 +29,6 @@ from quorate.values.pages import layout
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import got
-from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import context_of
 from tests.support.project.sampling import examples
@@ -79,7 +79,7 @@ def make_register_value(record, pages, now_ms, ttl_ms):
     def next_event(record):
         return make_actor(1 + now_ms // 8 % 2, 1), max(now_ms << LOGICAL_BITS, context_of(record).time + 1)
 
-    return RegisterValue(next_event, SimpleNamespace(wall_ms=lambda: now_ms), b"k", record, ttl_ms, pages, 6)
+    return ConsensusValue(next_event, SimpleNamespace(wall_ms=lambda: now_ms), b"k", record, ttl_ms, pages, 6)
 
 
 @pytest.mark.extended

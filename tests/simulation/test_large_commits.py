@@ -6,7 +6,7 @@ from quorate.net.waits import pause
 from quorate.node.consistent.groups import commits
 from quorate.node.consistent.transactions import one_round
 from quorate.node.consistent.transactions.batch_puts import BatchPuts
-from quorate.replica.registers import tail, tail_store
+from quorate.replica.consensus import tail, tail_store
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import run
 

@@ -5,7 +5,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.membership import Replace
 from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
-from quorate.replica.registers import messages as group
+from quorate.replica.consensus import messages as group
 from quorate.replica.tombstones.messages import Collect, CollectAsk
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import messages_to

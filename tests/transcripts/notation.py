@@ -13,7 +13,7 @@ from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.messages import CandidacyReply
 from quorate.metadata.paxos import protocol as paxos
 from quorate.net.messages import PeerMessage, PeerReply, Status
-from quorate.replica.registers import messages as group
+from quorate.replica.consensus import messages as group
 from quorate.replica.tombstones.messages import Collect, CollectAsk, CollectReply
 
 

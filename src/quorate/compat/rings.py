@@ -6,7 +6,7 @@ same ring get the same bytes, others learn the newer ring as usual, and a vote t
 result must never change once it is released.
 
 Do not migrate to a higher level here. Replica groups would begin their terms under the old ring version, below the
-ballots of stored records, and replicas would discard their writes. The members decide that step (`RegisterVotes`).
+ballots of stored records, and replicas would discard their writes. The members decide that step (`ConsensusVotes`).
 
 A migrated ring differs from the original in three fields:
 

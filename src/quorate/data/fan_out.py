@@ -68,7 +68,7 @@ async def get_decided(session: Session, keys: Sequence[Key]) -> dict[Key, GetRes
 
 def _may_read_in_bulk(session: Session, keys: Sequence[Key]) -> bool:
     asks_voters = session.workspace is None and session.settings.local_reader is None
-    return len(keys) >= _BULK_KEYS_MIN and asks_voters and session.is_register(keys[0])
+    return len(keys) >= _BULK_KEYS_MIN and asks_voters and session.is_consensus_key(keys[0])
 
 
 class _FanOut:

@@ -44,6 +44,7 @@ from quorate.interface.notifications.protocol import SUBSCRIBES
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.collections.open_value import OpenValue
+from quorate.values.consensus.read_leases import r_without_lease
 from quorate.values.elements.changes import (
     DROP_EXPIRED,
     GUARDS,
@@ -55,7 +56,6 @@ from quorate.values.elements.changes import (
     writes_stream,
 )
 from quorate.values.elements.elements import HASH, LIST, SORTED_SET, STREAM
-from quorate.values.registers.read_leases import r_without_lease
 from quorate.values.requests import PutRequest
 
 type Operation[T] = Coroutine[Any, Any, T]
@@ -187,7 +187,7 @@ class Session:
         """Return the Unix time in milliseconds. It stands still inside a transaction."""
         return (self.workspace or self.database.clock).wall_ms()
 
-    def is_register(self, key: Key) -> bool:
+    def is_consensus_key(self, key: Key) -> bool:
         """True if the key is in a `conflicts=none` bucket."""
         return self.store.bucket_properties(key[0]).uses_consensus
 
@@ -197,7 +197,7 @@ class Session:
         That applies to always-writable buckets. In a `conflicts=none` bucket, the caller must use a transaction
         instead.
         """
-        return self.workspace is None and not self.is_register(key)
+        return self.workspace is None and not self.is_consensus_key(key)
 
     def spans(self, keys: Iterable[Key]) -> bool:
         """True if all keys are in `conflicts=none` buckets, so that one transaction can change them together. Local
@@ -342,7 +342,7 @@ class Session:
 
     def _send_put(self, gave_up: GaveUp, request: PutRequest, reply: PutReply) -> None:
         is_pop = self.settings.has_left is not never and bool(request.changes)
-        if is_pop and not self.is_register((request.bucket, request.key)):
+        if is_pop and not self.is_consensus_key((request.bucket, request.key)):
             request, reply = self.store.attend(request, reply, self.settings.has_left)
         send_write(self.store.put, gave_up, request, reply)
 
@@ -440,7 +440,7 @@ async def _drop_expired_fields(session: Session, key: Key, only_some: bool) -> N
     """Remove a hash's expired fields. Then a node with a slower clock cannot show them again, and counting the
     fields need not skip them. A failure is harmless, because reads hide expired fields anyway."""
     request = PutRequest(*key, changes=(Change(DROP_EXPIRED, HASH),))
-    while session.is_register(key) and session.connected:
+    while session.is_consensus_key(key) and session.connected:
         result: PutResult | Failure = await steps.Wait(partial(session.store.put, request))
         dropped = 0 if isinstance(result, Failure) else cast(int, result.outcomes[0])
         if only_some or dropped < EXPIRED_FIELDS_MAX:

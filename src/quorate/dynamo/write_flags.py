@@ -11,7 +11,7 @@ FLAG_CHANGES_ELEMENTS: Final = 16
 FLAG_KEEPS_ELEMENTS: Final = 32
 """With `FLAG_REPLACES_ALL`: do not replace the elements that the client has not read. This flag is set for a put with a
 context in a last-write-wins bucket."""
-FLAG_REGISTER: Final = 64
-"""The bucket has `conflicts=none`, so the record with the greater Paxos ballot wins (`values.registers`)."""
+FLAG_CONSENSUS: Final = 64
+"""The bucket has `conflicts=none`, so the record with the greater Paxos ballot wins (`values.consensus`)."""
 FLAG_MAJORITY: Final = 128
 """The write comes from another region. Acknowledge it only when a majority of this region's replicas has it."""

@@ -26,11 +26,11 @@ from quorate.dynamo.versions.kinds import (
 from quorate.dynamo.versions.record import Elements, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.storage.element_types import Paged
+from quorate.values.consensus.records import CLOCK_ENTRIES_MAX, latest, pending_of
 from quorate.values.elements.elements import COUNTER, has_data_elements, value_elements
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import are_paged, paged_in
 from quorate.values.plain.results import got
-from quorate.values.registers.registers import CLOCK_ENTRIES_MAX, latest, pending_of
 from quorate.values.versions.algebra import sync
 from quorate.values.versions.losers import without_losers
 

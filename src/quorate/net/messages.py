@@ -50,7 +50,7 @@ class Status(IntEnum):
     WANTS_WHOLE = 10
     """The write was sent as a delta, but the replica lacks the record that it applies to. Send the whole record."""
     OUTBID = 11
-    """The replica has promised a higher Paxos ballot for this key (`values.registers`)."""
+    """The replica has promised a higher Paxos ballot for this key (`values.consensus`)."""
     UNSYNCED = 12
     """The record with this digest is not on the disk yet. The final answer follows (`dynamo.quorum.synced_reads`)."""
 

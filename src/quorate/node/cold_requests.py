@@ -43,8 +43,8 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.regions.messages import FarWrite
 from quorate.node.consistent.messages import LocalRead
+from quorate.replica.consensus.messages import Accept, EditedAccept, GroupMessage, Promise
 from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush, PagesRead
-from quorate.replica.registers.messages import Accept, EditedAccept, GroupMessage, Promise
 from quorate.replica.retries.deduplication_store import row_keys_of
 from quorate.replica.retries.messages import DeduplicationAsk
 from quorate.storage.cold_reads import RowFinder

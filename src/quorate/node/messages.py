@@ -31,8 +31,8 @@ from quorate.node.queries.listing import messages as listing
 from quorate.node.upkeep import messages as stored_replies
 from quorate.node.upkeep.repair import messages as transfers
 from quorate.node.upkeep.restore import messages as restore
+from quorate.replica.consensus import messages as groups
 from quorate.replica.pages import messages as pages
-from quorate.replica.registers import messages as groups
 from quorate.replica.retries import messages as retries
 from quorate.replica.tombstones import messages as tombstones
 from quorate.values import requests

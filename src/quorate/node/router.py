@@ -47,7 +47,7 @@ from quorate.node.common.peers.node_peers import NodePeers
 from quorate.node.common.peers.pressure import may_outlast_limit
 from quorate.node.common.requests.admission import Admission, needs_consensus_failure
 from quorate.node.common.writes.key_queues import KeyQueues, WaitingRequest
-from quorate.node.consistent.groups.path import GroupPath, change_register_expiry
+from quorate.node.consistent.groups.path import GroupPath, change_consensus_expiry
 from quorate.node.consistent.local_reads import LocalReads
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
@@ -176,7 +176,7 @@ class Router(NodeContext):
         if refusal is not None:
             reply(self.load.count_failed_put(refusal))
         elif bucket.uses_consensus:
-            change_register_expiry(partial(self.route_put, limit=limit.branch(CLIENT), caught_up=True), request, reply)
+            change_consensus_expiry(partial(self.route_put, limit=limit.branch(CLIENT), caught_up=True), request, reply)
         else:
             ExpiryOperation(self, self.leases.grantor, request, limit, reply).start()
 

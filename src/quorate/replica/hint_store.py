@@ -6,10 +6,10 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.store.hint import Hint
 from quorate.dynamo.store.hints import DecodedHint, HintStore
 from quorate.dynamo.versions.values import Values
-from quorate.dynamo.write_flags import FLAG_REGISTER
+from quorate.dynamo.write_flags import FLAG_CONSENSUS
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.storage.commit_queue import CommitQueue
-from quorate.values.registers.registers import merge_encoded
+from quorate.values.consensus.records import merge_encoded
 
 
 class NodeHintStore(HintStore):
@@ -20,7 +20,7 @@ class NodeHintStore(HintStore):
         self._deduplication = deduplication
 
     def _merge_hints(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
-        if not new.hint.flags & FLAG_REGISTER:
+        if not new.hint.flags & FLAG_CONSENSUS:
             return super()._merge_hints(key, old, new)
         # Merge by Paxos ballot, which decides the newer copy of a conflicts=none key. A plain merge would drop the
         # ballots.
@@ -28,5 +28,5 @@ class NodeHintStore(HintStore):
         return DecodedHint(Hint(new.hint.flags, new.hint.actor, body), new.record)
 
     def _on_accepted(self, key: bytes, old: DecodedHint | None, new: DecodedHint) -> None:
-        if not new.hint.flags & FLAG_REGISTER:
+        if not new.hint.flags & FLAG_CONSENSUS:
             self._deduplication.record_replaced(key, None if old is None else old.record, new.record, is_hint=True)

@@ -38,7 +38,7 @@ from quorate.net.messages import NO_PREVIOUS
 from quorate.values.crdt.sums import (
     context_resets_in,
     lacks_totals,
-    misses_register_write,
+    misses_consensus_write,
     outgrows_log,
     with_observed_resets,
 )
@@ -324,7 +324,7 @@ class NodeVersions:
         if seen.marks or (record is not None and record.elements):
             if lacks_totals(record, seen):
                 raise CallerError(_TOO_MANY_COUNTERS_TEXT)
-            if record is not None and misses_register_write(record, seen):
+            if record is not None and misses_consensus_write(record, seen):
                 raise CodedError(_FORMAT_CHANGED_TEXT, Code.CONTEXT_OUTDATED)
             if record is not None and outgrows_log(record, seen):
                 raise CallerError(_HYPERLOGLOG_OUTGROWN)

@@ -18,6 +18,10 @@ from quorate.dynamo.versions.record import Record
 from quorate.metadata.view import NodeView
 from quorate.replica.arrivals import Arrivals
 from quorate.replica.completion_store import CompletionStore
+from quorate.replica.consensus.emptied_note import EmptiedNote
+from quorate.replica.consensus.record_store import ConsensusStore
+from quorate.replica.consensus.tail_store import TailStore
+from quorate.replica.consensus.withheld import WithheldRecords
 from quorate.replica.counted_versions import CountedVersions
 from quorate.replica.decoded_records import DecodedRecords
 from quorate.replica.element_versions import ElementVersions
@@ -27,10 +31,6 @@ from quorate.replica.new_versions import NodeVersions
 from quorate.replica.pages.cold_pages import ColdPages
 from quorate.replica.pages.merges import PageMerges
 from quorate.replica.pages.store import PageSource, PageStore
-from quorate.replica.registers.emptied_note import EmptiedNote
-from quorate.replica.registers.register_store import RegisterStore
-from quorate.replica.registers.tail_store import TailStore
-from quorate.replica.registers.withheld import WithheldRecords
 from quorate.replica.retries.deduplication import has_replaced_list
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.replica.retries.recent_operations import RecentOperations
@@ -67,12 +67,12 @@ class NodeStorage(Storage):
         self.completions = CompletionStore(ports, self.commits)
         self.counted_versions = CountedVersions()
         self.lone_spans = LoneSpans(ports, view, self)
-        self.registers = RegisterStore(engine, self.commits, self.records, self.pages, self.recent, view)
+        self.consensus_keys = ConsensusStore(engine, self.commits, self.records, self.pages, self.recent, view)
         self.on_merged: Callable[[bytes], None] | None = None
         """Called with a key when a record from repair, a restore or another region has changed its value."""
-        self.tails = TailStore(ports, view, self.commits, self.records, self.registers, self.cold_reads)
+        self.tails = TailStore(ports, view, self.commits, self.records, self.consensus_keys, self.cold_reads)
         self.emptied = EmptiedNote(engine, view)
-        self.withheld = WithheldRecords(ports, view, self.registers.traced)
+        self.withheld = WithheldRecords(ports, view, self.consensus_keys.traced)
 
     def _open_values(self, ports: Ports) -> NodeValues:
         self.pages = PageStore(self.commits, self.cold_reads, ports.clock, ports.count, self._view, self._page_source)
@@ -106,7 +106,7 @@ class NodeStorage(Storage):
         if self._view.discards(key):
             callback(argument, True)
         elif bucket.uses_consensus:
-            self.registers.learn(key, body, bucket.synced, callback, argument)
+            self.consensus_keys.learn(key, body, bucket.synced, callback, argument)
         else:
             super().merge(key, body, bucket, callback, argument)
         if self.on_merged is not None and self.commits.holds(key):
@@ -117,7 +117,7 @@ class NodeStorage(Storage):
     def _admit_new(self, key: bytes, body: bytes, bucket: BucketView) -> bool:
         if not bucket.uses_consensus:
             return self.recent.note_bare_string(key, body) or super()._admit_new(key, body, bucket)
-        return self.on_merged is None and self.registers.admit_new(key, body)
+        return self.on_merged is None and self.consensus_keys.admit_new(key, body)
 
     def is_indexed(self, key: bytes) -> bool:
         return bucket_name(bucket_of_storage_key(key)) in self._node_view.metadata.indexes
@@ -126,7 +126,9 @@ class NodeStorage(Storage):
         return self.withheld.may_withhold_any()
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
-        return super().must_sync_copy(bucket, body) or (bucket.uses_consensus and self.registers.must_sync_copy(body))
+        return super().must_sync_copy(bucket, body) or (
+            bucket.uses_consensus and self.consensus_keys.must_sync_copy(body)
+        )
 
     def note_deduplication_entries(self, key: bytes, new: Record) -> None:
         """Before writing `new`, record the ids of the writes that it overwrites, so that late retries are ignored."""

@@ -16,9 +16,9 @@ from quorate.replica.sizes.counters import SizeCounters
 from quorate.replica.sizes.meter import NEVER
 from quorate.replica.tombstones.due_keys import DueKeys
 from quorate.values.collections.conflicts import conflict_if_paged
+from quorate.values.consensus.records import may_have_pending
 from quorate.values.pages.layout import is_paged, may_be_paged
 from quorate.values.plain.second_round import conflict_report
-from quorate.values.registers.registers import may_have_pending
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
 
 

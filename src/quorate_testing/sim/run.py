@@ -333,7 +333,7 @@ class Simulation:
             )
         if self.choices.next_day:
             self._let_grace_elapse()
-        self._read_registers()
+        self._read_consensus_keys()
         self._read_until_converged()
         if not self.wait_until(self.judge.trees_ready, TREES_LIMIT_MS):
             self._report_violation(Check.HASH_TREES, "not all hash trees are ready although the cluster is healthy")
@@ -474,7 +474,7 @@ class Simulation:
         nodes = [cluster.machines[number].node for number in cluster.awaited_members()]
         return all(node is not None and not any(map(node.router.abstention.covers, keys)) for node in nodes)
 
-    def _read_registers(self) -> None:
+    def _read_consensus_keys(self) -> None:
         """Read every `conflicts=none` key once more, to check that acknowledged writes survived."""
         registers, loop, numbers = self.workload.registers, self.loop, self.cluster.awaited_members()
         for index, name in enumerate(registers.names):

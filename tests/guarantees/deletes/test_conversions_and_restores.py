@@ -21,12 +21,12 @@ from quorate.interface.store import Admin, ExpiryRequest, RestoredRecord
 from quorate.replica.tombstones.messages import HoldsReply
 from quorate.server.backups.parts import Backup, Part
 from quorate.storage.element_types import Element
+from quorate.values.consensus.records import CLOCK_ENTRIES_MAX
 from quorate.values.elements.changes import IF_ABSENT
 from quorate.values.elements.elements import COUNTER
 from quorate.values.expiry.strings import with_own_expiry
 from quorate.values.pages.layout import is_paged, roots_of
 from quorate.values.pages.page_set import children_in
-from quorate.values.registers.registers import CLOCK_ENTRIES_MAX
 from quorate.values.requests import PutRequest
 from tests.support.clusters.conversion_cluster import add, convert_bucket, converted_cluster
 from tests.support.clusters.membership_cluster import MembershipCluster
@@ -550,4 +550,4 @@ def test_a_restore_determines_the_source_of_each_backed_up_bucket() -> None:
     assert own.of(b"b", b"b") is Source.OWN_REGISTERS
     assert own.of(b"b", b"copy") is foreign.of(b"b", b"b") is Source.REGISTERS
     assert own.of(b"other", b"b") is Source.WRITABLE
-    assert loading_during_merge({b"b": "lww", b"c": "lww", b"d": "none"}, own.had_registers) == [b"b", b"d"]
+    assert loading_during_merge({b"b": "lww", b"c": "lww", b"d": "none"}, own.had_consensus_keys) == [b"b", b"d"]

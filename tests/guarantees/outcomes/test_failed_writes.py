@@ -11,7 +11,7 @@ from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.interface.calls.reports import LocateKey
 from quorate.interface.store import ExpiryRequest
-from quorate.node.consistent.groups.path import change_register_expiry
+from quorate.node.consistent.groups.path import change_consensus_expiry
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.support.clusters.redis_cluster import RedisCluster, tagged_cluster
 from tests.support.clusters.small_cluster import SmallCluster
@@ -198,7 +198,7 @@ def test_an_edit_during_a_bucket_conversion_is_unavailable_and_changes_nothing(
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SET b:k 1")
     # Make the command act as if the bucket still had `conflicts=none`, as it did when the command began.
-    monkeypatch.setattr(DataSession, "is_register", lambda self, key: True)
+    monkeypatch.setattr(DataSession, "is_consensus_key", lambda self, key: True)
     monkeypatch.setattr(DataSession, "spans", lambda self, keys: True)
     for node in (cluster.first, cluster.fallback):
         assert str(cluster.call(node, line)).startswith("UNAVAILABLE")
@@ -213,7 +213,7 @@ def test_an_expire_during_a_bucket_conversion_is_unavailable_and_changes_nothing
     node = getattr(cluster, origin)
     before = cluster.call(node, f"{creation}; TTL b:k")
     request = ExpiryRequest(b"b", b"k", cluster.ports[node].wall_ms() + 100_000)
-    change_register_expiry(cluster.nodes[node].router.put, request, replies.append)
+    change_consensus_expiry(cluster.nodes[node].router.put, request, replies.append)
     cluster.world.run(1_000)
     assert [one.kind for one in replies] == ["unavailable"]
     assert cluster.call(node, "TTL b:k") == before

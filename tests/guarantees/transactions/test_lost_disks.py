@@ -21,8 +21,8 @@ from quorate.net.messages import PeerMessage
 from quorate.node.admin.buckets.bucket_changes import CONVERSION_WAIT_MS, PLAN_WAIT_MS
 from quorate.node.admin.buckets.epoch_changes import BucketEpochStep
 from quorate.node.node import Node
-from quorate.replica.registers.emptied_note import EMPTIED_KEY
-from quorate.replica.registers.traced_buckets import TRACES_KEY
+from quorate.replica.consensus.emptied_note import EMPTIED_KEY
+from quorate.replica.consensus.traced_buckets import TRACES_KEY
 from quorate.replica.tombstones.messages import HoldsTreesAsk
 from tests.support.clusters import small_cluster
 from tests.support.clusters.bootstrap_cluster import set_bucket

@@ -11,8 +11,8 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.membership import NO_REMEDY, Leave, MembershipChange, Region, Remedy, Replace
 from quorate.interface.store import Admin
-from quorate.replica.registers import traced_buckets
-from quorate.values.registers.registers import pending_in
+from quorate.replica.consensus import traced_buckets
+from quorate.values.consensus.records import pending_in
 from tests.support.clusters.bootstrap_cluster import set_bucket
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.register_cluster import cut_off, kill_and_wait

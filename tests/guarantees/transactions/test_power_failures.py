@@ -10,8 +10,8 @@ from quorate.base.keyspace import split_name
 from quorate.node.consistent.groups.leader import CHECKPOINT_INTERVAL_MS
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.storage.envelope import unpack
+from quorate.values.consensus.records import pending_in
 from quorate.values.intent_types import Pending
-from quorate.values.registers.registers import pending_in
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Apply, Commit
 from quorate_testing.sim.base.options import SimOptions

@@ -5,7 +5,7 @@ from typing import Any
 
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.replica.registers.messages import Accept, Prepare
+from quorate.replica.consensus.messages import Accept, Prepare
 from quorate.values.requests import PutRequest
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import Rule, SmallCluster, messages_to

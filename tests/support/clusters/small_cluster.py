@@ -28,7 +28,7 @@ from quorate.node.common.peers.pressure import may_outlast_limit
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
-from quorate.values.registers.read_leases import GRANT_MS
+from quorate.values.consensus.read_leases import GRANT_MS
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from quorate_testing.sim.base.founding import new_metadata, settings_of, with_defaults

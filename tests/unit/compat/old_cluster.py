@@ -13,10 +13,10 @@ from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.node.consistent.groups.key_writes import is_group_ballot
-from quorate.replica.registers.tail_store import PREFIX as TAILS_PREFIX
+from quorate.replica.consensus.tail_store import PREFIX as TAILS_PREFIX
 from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.storage.envelope import digest_of, pack, unpack
-from quorate.values.registers.registers import decode_register, encode_register
+from quorate.values.consensus.records import decode_consensus_record, encode_consensus_record
 
 LEDGER_ROW = (Space.META, LEDGER_KEY)
 
@@ -62,11 +62,11 @@ def stop_at(cluster, level):
 def with_per_key_ballot(key, stored):
     """Return `stored` with a ballot in the old per-key Paxos format: the proposer is an actor id, and the round is
     higher than the first rounds of a replica group."""
-    old = decode_register(unpack(key, stored)[2])
+    old = decode_consensus_record(unpack(key, stored)[2])
     if not is_group_ballot(old.ballot):
         return stored
     ballot = replace(old.ballot, round=old.ballot.round + 50, proposer=make_actor(old.ballot.proposer, 1))
-    body = encode_register(old, ballot, old.operations, old.refused, old.senders, old.pending, old.trace)
+    body = encode_consensus_record(old, ballot, old.operations, old.refused, old.senders, old.pending, old.trace)
     return pack(digest_of(key, body), 0, body)
 
 

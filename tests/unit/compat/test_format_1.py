@@ -22,8 +22,8 @@ from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.json_files import write_document
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import decode_register, encode_register
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import decode_consensus_record, encode_consensus_record
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import context_after, context_of
@@ -97,10 +97,10 @@ def test_a_converted_context_does_not_cover_unseen_siblings():
 
 def test_format_1_siblings_of_one_writer_get_different_actor_ids_when_converted():
     found = convert_and_decode(THREE_SIBLINGS)
-    for body in (encode_record(found), encode_register(found, NO_BALLOT)):
+    for body in (encode_record(found), encode_consensus_record(found, NO_BALLOT)):
         raw = msgspec.msgpack.decode(body, type=Record)
         assert len({one.actor for one in raw.siblings}) == 3
-        assert decode_register(body).siblings == found.siblings
+        assert decode_consensus_record(body).siblings == found.siblings
 
 
 def test_the_conversion_keeps_ttls_and_tombstones():

@@ -345,7 +345,7 @@ class BucketRestore:
         with self.cluster.link() as link:
             conflicts = fetch_conflict_modes(self.backup, self.new_name, link)
         renamed = self.buckets[0] if self.new_name else b""
-        return loading_during_merge(conflicts, lambda name: self.sources.had_registers(renamed or name))
+        return loading_during_merge(conflicts, lambda name: self.sources.had_consensus_keys(renamed or name))
 
     def _merge(self) -> RecordLoader:
         loader = self._load()

@@ -29,8 +29,8 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 from quorate.server.backups.selection import Selection, buckets_matching
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import encode_register, trace_in
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import encode_consensus_record, trace_in
 from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY, is_token_of
 
 NAMES_SHOWN_MAX: Final = 20
@@ -211,13 +211,13 @@ class MergeSources:
         self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._is_same_cluster = any(state.cluster_id == self._backed_up_metadata.ring.cluster_id for state in states)
 
-    def had_registers(self, bucket: bytes) -> bool:
+    def had_consensus_keys(self, bucket: bytes) -> bool:
         """True if `bucket` had `conflicts=none` in any part of the backup."""
         return any(table.properties(bucket).uses_consensus for table in self._bucket_tables)
 
     def of(self, source: bytes, target: bytes) -> Source:
         """Return the origin of the records of `source` when merged into `target`."""
-        if not self.had_registers(source):
+        if not self.had_consensus_keys(source):
             return Source.WRITABLE
         return Source.OWN_REGISTERS if self._is_same_cluster and source == target else Source.REGISTERS
 
@@ -232,13 +232,13 @@ def fetch_conflict_modes(backup: Backup, target: bytes, link: Link) -> dict[byte
     return {name: configured.get(name.decode(errors="replace"), defaults).conflicts for name in names}
 
 
-def loading_during_merge(conflicts: dict[bytes, str], had_registers: Callable[[bytes], bool]) -> list[bytes]:
+def loading_during_merge(conflicts: dict[bytes, str], had_consensus_keys: Callable[[bytes], bool]) -> list[bytes]:
     """Return the buckets that have `conflicts=none`, now or in the backup. The empty name stands for all buckets.
 
     They must refuse clients during a merge, because it cannot combine two values there. For example, an INCR of a key
     that is not restored yet would replace the backup's count.
     """
-    found = [name for name, present in conflicts.items() if present == "none" or had_registers(name)]
+    found = [name for name, present in conflicts.items() if present == "none" or had_consensus_keys(name)]
     return found if len(found) <= BUCKETS_LISTED_MAX else [b""]
 
 
@@ -293,7 +293,7 @@ class PartialTransactionChecks:
 
 def mark_as_transactional(body: bytes) -> bytes:
     """Flag the record `body` as written by a transaction, so the cluster treats its bucket as transactional."""
-    return body if trace_in(body) == ANY else encode_register(decode_record(body), NO_BALLOT, trace=ANY)
+    return body if trace_in(body) == ANY else encode_consensus_record(decode_record(body), NO_BALLOT, trace=ANY)
 
 
 def half_applied_error(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:

@@ -17,10 +17,10 @@ from quorate.metadata.table_names import is_table_bookkeeping
 from quorate.server.backups.parts import Backup, second_of_id
 from quorate.server.backups.reader import BackupReader, note_gaps
 from quorate.values.collections.members import Members, PagedMembers
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import encode_consensus_record, trace_in
 from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.plain.results import got, record_of
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import encode_register, trace_in
 
 
 def began_ms(backup: Backup) -> int:
@@ -119,4 +119,8 @@ class ExpiredKeys:
         if found.collection is not None:
             record = record_of(replace(found, collection=replace(found.collection, expiry_ms=expiry_ms, kind=kind)))
         assert record is not None, "the key had a value"
-        return encode_register(record, NO_BALLOT, trace=trace_in(body)) if trace_in(body) else encode_record(record)
+        return (
+            encode_consensus_record(record, NO_BALLOT, trace=trace_in(body))
+            if trace_in(body)
+            else encode_record(record)
+        )

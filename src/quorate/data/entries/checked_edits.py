@@ -78,7 +78,7 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
             session, key, COUNTER, seen.clock, (string_with_type(value, content_type), KEEP_EXPIRY_CHANGE)
         )
     request = string_put(key, value, content_type, own_expiry_of(found.siblings), session.now_ms(), context)
-    if session.is_register(key):
+    if session.is_consensus_key(key):
         request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
     elif seen is None:
         return await generic.create(session, request)
@@ -120,7 +120,7 @@ async def _write_whole_key(
         await write(inside)
         return True
 
-    if session.is_register(key):
+    if session.is_consensus_key(key):
         try:
             return await atomically(session, [key], body, {key: seen})
         except WatchedKeyChanged:

@@ -103,7 +103,7 @@ async def find(session: Session, table_name: str, created_ms: int) -> Table | No
     """Return the description of the deleted table that had this stream. It lists no other streams."""
     require(session.account, Need.READ, bucket_of(table_name))
     key = BUCKET, _DESCRIPTION_KEY_PREFIX + _archive_name(table_name, created_ms)
-    if not session.is_register(key):
+    if not session.is_consensus_key(key):
         return None
     return await load(privileged_session(session), key, TABLE_DECODER)
 
@@ -119,7 +119,7 @@ async def list_streams(session: Session, table_name: str, after: tuple[str, int]
     request = KeysRequest(BUCKET, _DESCRIPTION_KEY_PREFIX, limits.LISTED_ITEMS_MAX, start=start, values=True)
     if table_name:
         request = replace(request, start=max(start, f"{table_name} ".encode()), stop=f"{table_name}!".encode())
-    while len(found) < count and session.is_register((BUCKET, _DESCRIPTION_KEY_PREFIX)):
+    while len(found) < count and session.is_consensus_key((BUCKET, _DESCRIPTION_KEY_PREFIX)):
         page = await privileged_session(session).keys(request)
         tables = [decoded(result, TABLE_DECODER) for result in page.results]
         found += [table for table in tables if table is not None and session.account.reads(table.bucket)]

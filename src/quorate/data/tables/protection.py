@@ -78,7 +78,7 @@ def _describe_table_bucket(bucket: bytes) -> str:
 
 async def _read_table_in(session: Session, bucket: bytes) -> Table | None:
     key = (bucket, DESCRIPTION_KEY)
-    if not session.is_register(key):
+    if not session.is_consensus_key(key):
         return None
     # Read with all rights, because the protection also applies to users who may not read the table.
     return _decode_table(await privileged_session(session).get(key))

@@ -1,6 +1,6 @@
 """Finds out whether a commit that got no answer took effect.
 
-The commit has a unique label, and leaves a completion record in its key (`values.registers.completions`). An *inquiry*
+The commit has a unique label, and leaves a completion record in its key (`values.consensus.completions`). An *inquiry*
 is a write with the same label and a condition that never holds. It gets the commit's reply if that record exists.
 Otherwise it leaves a record of its own, which stops the commit if it is still in flight.
 

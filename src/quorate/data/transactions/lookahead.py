@@ -70,7 +70,7 @@ class Lookahead:
         them only through a wrong assumption, which must not fail the transaction."""
         workspace = self._workspace
         count = len(workspace.reads) + len(workspace.missing_keys) + len(keys)
-        return count <= session.database.transaction_keys_max and all(map(session.is_register, keys))
+        return count <= session.database.transaction_keys_max and all(map(session.is_consensus_key, keys))
 
     def _read_speculatively(self, session: Session, key: Key) -> GetResult:
         found = session.store.transactions().read_speculatively(key)

@@ -59,7 +59,7 @@ def parse(payload: bytes) -> tuple[bytes, bytes]:
 
 async def restore(session: Session, key: Key, content_type: str, value: bytes, expiry_ms: int, overwrite: bool) -> bool:
     """Write a dumped value. Returns False if the key exists and must not be overwritten."""
-    now_ms, is_register = session.now_ms(), session.is_register(key)
+    now_ms, is_consensus_key = session.now_ms(), session.is_consensus_key(key)
     if 0 < expiry_ms <= now_ms:
         if overwrite:
             await generic.delete(session, [key])
@@ -67,13 +67,13 @@ async def restore(session: Session, key: Key, content_type: str, value: bytes, e
     request = string_put(key, value, content_type, min(expiry_ms, now_ms + TTL_MS_MAX), now_ms)
     if is_typed(content_type):
         request = await slices.run_in_steps(
-            session, as_typed_put(request, now_ms, is_register or not session.store.serves)
+            session, as_typed_put(request, now_ms, is_consensus_key or not session.store.serves)
         )
         if len(request.changes) == 1:
             raise CallerError(_INVALID_PAYLOAD_ERROR)  # An empty collection cannot come from DUMP.
     else:
         session.database.check_value(value)
-    if overwrite or is_register:
+    if overwrite or is_consensus_key:
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     there = await generic.read_target(session, key)
     return not there.found and await generic.create(session, replace(request, changes=request.changes[1:]))

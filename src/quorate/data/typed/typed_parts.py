@@ -100,9 +100,9 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
     if not is_typed(request.content_type):
         raise CallerError("KV.PUTPART needs the content type of a hash, list, set, sorted set or stream")
     key = (request.bucket, request.key)
-    is_register = session.is_register(key)
+    is_consensus_key = session.is_consensus_key(key)
     whole = await slices.run_in_steps(
-        session, as_typed_put(replace(request, context=None), session.now_ms(), is_register)
+        session, as_typed_put(replace(request, context=None), session.now_ms(), is_consensus_key)
     )
     moved = (_shift_list_position(change, members_before) for change in whole.changes[1:] if change.name != EXPIRY)
     changes = await slices.collect_in_steps(session, moved)
@@ -123,7 +123,7 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
                 OUTCOME_FORGOTTEN if is_retry else Failure("caller", NOT_CONTINUED_ERROR, code=Code.COLLECTION_REPLACED)
             )
         is_checked = await _write_part(session, whole, (condition, *changes), is_retry)
-        if is_register:
+        if is_consensus_key:
             return is_checked
     return await _write_part(session, whole, (condition,), is_retry)
 

@@ -53,24 +53,24 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     """Replace all that the key holds by the typed value in `request`."""
     # A node that is not serving does not know the bucket's mode. Assume `conflicts=none`, which allows all types, so
     # that the put fails as unavailable instead of as invalid.
-    is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
+    is_consensus_key = session.is_consensus_key((request.bucket, request.key)) or not session.store.serves
     if request.inherits_expiry and request.condition:
         # Changes cannot inherit a TTL, so read it. If it changes before the write, the condition fails.
         found = await session.get((request.bucket, request.key))
         request = with_expiry(request, found.own_expiry_ms, session.now_ms())
-    write = await _convert_to_changes(session, request, session.now_ms(), is_register)
+    write = await _convert_to_changes(session, request, session.now_ms(), is_consensus_key)
     if not _may_undo_writes(request):
         return await session.put(write)
     found = await _read_before_retry(session, request)
-    if not _is_untouched(session, request, found, is_register):
+    if not _is_untouched(session, request, found, is_consensus_key):
         if await _has_grown_from(session, request, found, write):
             # The writer has not seen the other members, so its context must not cover them.
             return PutResult(Context({}, found.context.time, found.context.key_hash), 1)
         began_ms = _start_of_ttl(session, request, found)
         if began_ms is None or not await _has_exact_members(session, found, write):
             raise Failed(OUTCOME_FORGOTTEN)
-        write = await _convert_to_changes(session, request, began_ms, is_register)
-    if is_register:
+        write = await _convert_to_changes(session, request, began_ms, is_consensus_key)
+    if is_consensus_key:
         write = replace(write, condition=IF_UNCHANGED, context=found.context)
     result = await session.put(write)
     if not result.done:
@@ -91,11 +91,11 @@ async def may_repeat_element_write(
         return True
     if held:  # Writes of other elements do not matter. An absent element has no time, so the key's time counts.
         found = replace(found, context=replace(found.context, time=max([one.time for one in held])))
-    return _is_untouched(session, retry, found, session.is_register(key))
+    return _is_untouched(session, retry, found, session.is_consensus_key(key))
 
 
-async def _convert_to_changes(session: Session, request: PutRequest, now_ms: int, is_register: bool) -> PutRequest:
-    return await slices.run_in_steps(session, as_typed_put(request, now_ms, is_register))
+async def _convert_to_changes(session: Session, request: PutRequest, now_ms: int, is_consensus_key: bool) -> PutRequest:
+    return await slices.run_in_steps(session, as_typed_put(request, now_ms, is_consensus_key))
 
 
 def _may_undo_writes(request: PutRequest) -> bool:
@@ -116,11 +116,11 @@ async def _read_before_retry(session: Session, request: PutRequest) -> GetResult
         raise Failed(error.failure.after("an earlier attempt may have been done, and the key cannot be read")) from None
 
 
-def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_register: bool) -> bool:
+def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_consensus_key: bool) -> bool:
     """True if nothing has written the key since the first attempt. Raises `Failed` if that cannot be checked, because
     another region is unreachable."""
     bounds = session.database.store.history_bounds(request.bucket, request.key)
-    if not is_register and not bounds.reaches_all_regions:
+    if not is_consensus_key and not bounds.reaches_all_regions:
         raise Failed(Failure("unknown", _REGION_UNREACHABLE))
     if request.age_ms >= bounds.grace_ms:
         return False

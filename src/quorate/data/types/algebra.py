@@ -168,7 +168,7 @@ async def store(
     A `conflicts=none` target that is also a source must be read and written in one transaction. Sources in
     always-writable buckets cannot join that transaction, so they are read first.
     """
-    outside = [key for key in dict.fromkeys(keys) if not session.is_register(key)]
+    outside = [key for key in dict.fromkeys(keys) if not session.is_consensus_key(key)]
     if not outside or target in outside or target not in keys:
         return await atomically_if_possible(session, [target, *keys], lambda inside: body(inside, NONE_READ))
     earlier = await _read_in_chunks(session, outside, await elements.get_all(session, outside, kinds))

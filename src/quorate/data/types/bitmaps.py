@@ -179,8 +179,8 @@ async def combine(
         return bits, size
 
     # Read the sources that cannot join the transaction first, so that the target is read and written atomically.
-    inside = [key for key in times if session.is_register(key) and session.is_register(target)]
-    outside = await fold(session, [key for key in times if not (session.is_register(key) and inside)], None, 0)
+    inside = [key for key in times if session.is_consensus_key(key) and session.is_consensus_key(target)]
+    outside = await fold(session, [key for key in times if not (session.is_consensus_key(key) and inside)], None, 0)
 
     async def store(session: Session) -> int:
         bits, size = await fold(session, inside, *outside)

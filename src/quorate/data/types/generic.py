@@ -130,7 +130,7 @@ async def _adopt_copied_tree(
     await copied.update(session, builder, found.collection)
     expiry_ms = expiry_in_target(session, source, found, target)
     ttl_change = () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
-    if there is None or session.is_register(target):
+    if there is None or session.is_consensus_key(target):
         request = PutRequest(*target, changes=copied.adoption().changes() + ttl_change)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     try:
@@ -179,7 +179,7 @@ async def _copy_found(
             else await _adopt_copied_tree(session, source, found, target, overwrite, builder, copied)
         )
     found = await paged_reads.as_one_value(session, source, found)
-    if overwrite or session.is_register(target):
+    if overwrite or session.is_consensus_key(target):
         request = copy_request(session, source, found, target)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     session.hold(size_of(found))

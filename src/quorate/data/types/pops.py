@@ -94,7 +94,7 @@ async def _remove(
 ) -> list[tuple[bytes, Outcome]]:
     """Remove `names`, and return those that were still there, with their outcomes. During the write, `taken` lists
     them, so that this node's other pops choose different members."""
-    action = REMOVE if session.is_register(key) else POP
+    action = REMOVE if session.is_consensus_key(key) else POP
     others = taken.get(key, frozenset())
     own = frozenset(names) - others
     taken[key] = others | own

@@ -82,8 +82,10 @@ class Popped(NamedTuple):
             await expiry.change(session, key, expiry_ms)
 
     async def _add_members_back(self, session: Session, found: GetResult, expiry_ms: int) -> None:
-        is_register = session.is_register(self.key)
-        entries = await self._entries_not_added_again(session) if self.entries and not is_register else self.entries
+        is_consensus_key = session.is_consensus_key(self.key)
+        entries = (
+            await self._entries_not_added_again(session) if self.entries and not is_consensus_key else self.entries
+        )
         if not (entries or self.values):
             return
         members = chain(
@@ -92,7 +94,7 @@ class Popped(NamedTuple):
             [] if expiry_ms == BUCKET else [Change(ASSIGN, EXPIRY, expiry_ms)],
         )
         request = PutRequest(*self.key, changes=tuple(await slices.collect_in_steps(session, members)))
-        if not is_register:
+        if not is_consensus_key:
             # If the key is absent, give the write at least the current time. With an earlier timestamp, the requeued
             # members could revive the key's previous, expired contents.
             time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
@@ -242,7 +244,7 @@ def _popped_from_list(key: Key, last: bool, found: Sequence[Element], expiry_ms:
 async def retry_undo(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
     """Run `undo` until it succeeds, or return its last failure. Retries continue for `REQUEUE_MS_MAX`, and after that
     for as long as `session.settings.keeps_resolving` returns True."""
-    clock, is_register = session.database.clock, session.is_register(keys[0])
+    clock, is_consensus_key = session.database.clock, session.is_consensus_key(keys[0])
     ends_ms = clock.monotonic_ms() + REQUEUE_MS_MAX
     seen: dict[Key, Context] = {}
     unknown: Failure | None = None
@@ -255,14 +257,16 @@ async def retry_undo(session: Session, keys: list[Key], undo: Callable[[Session]
 
     while True:
         # After an unknown outcome, expect the same versions again, so that at most one of the two writes is applied.
-        attempt = atomically(session, keys, body, dict(seen) if unknown else None) if is_register else undo(session)
+        attempt = (
+            atomically(session, keys, body, dict(seen) if unknown else None) if is_consensus_key else undo(session)
+        )
         try:
             failure = await outcome_of(session, attempt)
         except WatchedKeyChanged:
             return unknown
         if failure is None or (failure.kind in ("caller", "wrong type") and not _is_read_only(session, keys)):
             return failure
-        if failure.kind == "unknown" and not is_register:
+        if failure.kind == "unknown" and not is_consensus_key:
             return failure
         if clock.monotonic_ms() >= ends_ms and not session.settings.keeps_resolving():
             return failure

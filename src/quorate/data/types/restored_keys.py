@@ -92,14 +92,14 @@ async def _first_write(session: Session, source: Key, old: GetResult, key: Key, 
         return copy_request(session, source, replace(old, siblings=old.siblings[:1]), key)
     copied = CollectionCopy(session, source, key)
     await copied.update(session, builder, old.collection)
-    changes = copied.adoption(None if seen is None or session.is_register(key) else seen.context.clock).changes()
+    changes = copied.adoption(None if seen is None or session.is_consensus_key(key) else seen.context.clock).changes()
     expiry_ms = expiry_in_target(session, source, old, key)
     return PutRequest(*key, changes=changes if expiry_ms == BUCKET else (*changes, Change(ASSIGN, EXPIRY, expiry_ms)))
 
 
 async def _write(session: Session, request: PutRequest, seen: GetResult | None) -> Context | None:
     """Send `request`, and return the new context, or None if the key has changed since the read `seen`."""
-    if seen is not None and session.is_register((request.bucket, request.key)):
+    if seen is not None and session.is_consensus_key((request.bucket, request.key)):
         request = replace(request, context=seen.context, condition=IF_UNCHANGED)
     elif seen is not None and not adopts_tree(request.changes):  # An adoption has its own condition.
         changes = clear_if_unchanged(seen.context.clock) + _new_value_in(request)

@@ -224,7 +224,7 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
                 )
                 return len(span)
     entries = await read_range(session, key, chosen, to_write=True)
-    if not entries or session.is_register(key):
+    if not entries or session.is_consensus_key(key):
         return await elements.remove(session, key, SORTED_SET, [member for _, member in entries]) if entries else 0
     # Send the range of scores with each removal, so that a member stays if another client has moved it out of the range
     # since the read. Such a removal also needs a replica, since fallbacks may lack other members of the range.

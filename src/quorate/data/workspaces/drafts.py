@@ -9,6 +9,7 @@ from quorate.data.ttls import BUCKET, expiry_after
 from quorate.data.workspaces.element_list import ElementList
 from quorate.dynamo.requests import GetResult, Outcome, PutResult
 from quorate.dynamo.versions.record import Record
+from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, value_elements
 from quorate.values.expiry.key_epochs import has_live_value
@@ -16,7 +17,6 @@ from quorate.values.pages.layout import join_elements
 from quorate.values.pages.long_edits import build_tree_in_steps
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import got, record_of
-from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import context_of
 
@@ -91,8 +91,8 @@ def moved_into_pages(draft: Draft, pages: PageSet, fanout: int) -> Divided[Draft
     return draft.with_record(Record(record.clock, record.siblings, elements), None)
 
 
-def apply_to_open_form(value: RegisterValue, request: PutRequest) -> PutResult | None:
-    """Apply the usual changes to a key without pages, or return None. `RegisterValue` does not open such a key,
+def apply_to_open_form(value: ConsensusValue, request: PutRequest) -> PutResult | None:
+    """Apply the usual changes to a key without pages, or return None. `ConsensusValue` does not open such a key,
     because an open value ignores the limits on its size. A workspace has checked them."""
     changes = request.changes
     if value.fanout or not changes or changes[0].name == EXPIRY or request.condition or request.operation:

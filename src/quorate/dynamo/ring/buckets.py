@@ -354,7 +354,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def uses_consensus(self) -> bool:
-        """True for `conflicts=none`: consensus decides each write (`values.registers`)."""
+        """True for `conflicts=none`: consensus decides each write (`values.consensus`)."""
         return self.conflicts == "none"
 
     @property

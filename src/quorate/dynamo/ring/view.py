@@ -18,7 +18,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists, Replicas
 from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme, placement_partition
 from quorate.dynamo.ring.transition import StagedRing
-from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
+from quorate.dynamo.write_flags import FLAG_CONSENSUS, FLAG_FSYNC, FLAG_LAST_WRITE_WINS
 
 
 class Placement:
@@ -108,7 +108,7 @@ class BucketView:
         self.flags = (
             (FLAG_FSYNC if self.synced else 0)
             | (FLAG_LAST_WRITE_WINS if self.last_write_wins else 0)
-            | (FLAG_REGISTER if self.uses_consensus else 0)
+            | (FLAG_CONSENSUS if self.uses_consensus else 0)
         )
 
     def placement_of(self, key: bytes) -> Placement:

@@ -105,7 +105,7 @@ class Storage:
         return False
 
     def withholds_records(self) -> bool:
-        """True if anti-entropy must pause. Only a subclass ever pauses it (`replica.registers.withheld`)."""
+        """True if anti-entropy must pause. Only a subclass ever pauses it (`replica.consensus.withheld`)."""
         return False
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:

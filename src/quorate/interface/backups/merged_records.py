@@ -10,8 +10,8 @@ from functools import partial, reduce
 from itertools import zip_longest
 
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import Merge, decode_register, merge_encoded
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import Merge, decode_consensus_record, merge_encoded
 from quorate.values.versions.algebra import sync
 
 StoredRecord = tuple[bytes, bytes]
@@ -20,12 +20,12 @@ StoredRecord = tuple[bytes, bytes]
 
 def merged_records(
     streams: Sequence[Iterable[StoredRecord]],
-    is_register: Callable[[bytes], bool] = lambda key: True,
+    is_consensus_key: Callable[[bytes], bool] = lambda key: True,
     merge: Callable[[bytes, Record, Record], Record] = lambda key, left, right: sync(left, right),
 ) -> Iterator[StoredRecord]:
     """Yield one merged record for each key of `streams`. The keys of each stream must strictly ascend.
 
-    `is_register(storage key)` returns True for a key in a `conflicts=none` bucket, where the copy with the highest
+    `is_consensus_key(storage key)` returns True for a key in a `conflicts=none` bucket, where the copy with the highest
     Paxos ballot wins.
     """
     iterators = [iter(stream) for stream in streams]
@@ -49,7 +49,7 @@ def merged_records(
         if len(bodies) == 1:
             yield key, bodies[0]
         else:
-            yield key, (merge_encoded if is_register(key) else _merge_copies)(bodies, partial(merge, key))
+            yield key, (merge_encoded if is_consensus_key(key) else _merge_copies)(bodies, partial(merge, key))
 
 
 def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[bytes], list[int]]:
@@ -68,7 +68,7 @@ def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[by
 def _merge_copies(bodies: Sequence[bytes], merge: Merge) -> bytes:
     """Merge the copies of a key whose bucket does not have `conflicts=none`. Some copies may still carry a Paxos ballot
     from a time when the bucket had that mode. Of those copies, only the one with the highest ballot is merged."""
-    copies = [decode_register(body) for body in bodies]
+    copies = [decode_consensus_record(body) for body in bodies]
     highest = max(copy.ballot for copy in copies)
     counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]
     return encode_record(reduce(merge, map(decode_record, counting)))

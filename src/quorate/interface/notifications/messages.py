@@ -9,7 +9,7 @@ from quorate.base.limits import MEMBERS_MAX, REPLICAS_MAX
 from quorate.base.ranges import Body, Bucket, Count, Hash, Key, KeyPart, Number, Numbers, Small
 from quorate.interface.notifications.channels import SHARDED
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply
-from quorate.values.registers.register_types import Ballot
+from quorate.values.consensus.record_types import Ballot
 
 CHANGES_PER_MESSAGE: Final = 1_024
 Words = Annotated[list[Body], Meta(max_length=1 << 20)]

@@ -15,9 +15,9 @@ from quorate.dynamo.store.records import CommitCallback
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.dynamo.write_flags import (
     FLAG_CHANGES_ELEMENTS,
+    FLAG_CONSENSUS,
     FLAG_FSYNC,
     FLAG_LAST_WRITE_WINS,
-    FLAG_REGISTER,
     FLAG_REPLACES_ALL,
 )
 from quorate.net.dispatch import Handler
@@ -99,8 +99,8 @@ class ExtendedReplica(Replica):
             self._acknowledge(origin, True)
             return
         stored = self._on_committed
-        if flags & FLAG_REGISTER:
-            self._storage.registers.learn(key, body, synced, self._on_committed, origin)
+        if flags & FLAG_CONSENSUS:
+            self._storage.consensus_keys.learn(key, body, synced, self._on_committed, origin)
             return
         conflict: CommitCallback | None = None
         if flags & _WANTS_CONFLICTS_FLAGS:
@@ -204,13 +204,13 @@ class ExtendedReplica(Replica):
         return not (self._node.abstention.covers(key) or self._storage.tails.grants.may_serve_replaced_keys())
 
     def awaits_sync(self, key: bytes) -> bool:
-        return key in self._storage.registers.syncing or super().awaits_sync(key)
+        return key in self._storage.consensus_keys.syncing or super().awaits_sync(key)
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
         """Send the record. If it belongs to a `conflicts=none` key and is being fsynced, wait for that first: the
         reader treats the reply as a consensus vote, which must survive a power failure.
         """
-        if key in self._storage.registers.syncing:
+        if key in self._storage.consensus_keys.syncing:
             self._storage.commits.wait(True, self._on_synced, (member, reply))
         else:
             super()._send_record(member, key, reply)

@@ -30,7 +30,7 @@ from quorate.node.common.writes.key_queues import KeyQueues
 from quorate.node.common.writes.late_attempts import LateAttempts
 from quorate.node.common.writes.write_gate import WriteGate
 from quorate.node.common.writes.write_holds import WriteHolds
-from quorate.replica.registers.abstention import Abstention
+from quorate.replica.consensus.abstention import Abstention
 from quorate.replica.storage import NodeStorage
 from quorate.values.requests import PutRequest
 

@@ -12,10 +12,10 @@ from quorate.metadata.view import NodeView
 from quorate.node.common.context import NodeContext
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.replica.new_versions import NodeVersions
+from quorate.values.consensus.next_values import ConsensusValue, Request, Result
+from quorate.values.consensus.record_types import Ballot, ConsensusRecord
+from quorate.values.consensus.records import encode_consensus_record, trace_of
 from quorate.values.plain.operations import OUTCOME_FORGOTTEN
-from quorate.values.registers.register_types import Ballot, Register
-from quorate.values.registers.register_values import RegisterValue, Request, Result
-from quorate.values.registers.registers import encode_register, trace_of
 from quorate.values.requests import Delivery, PutRequest
 from quorate.values.transactions import intents
 from quorate.values.transactions.intents import Blocked
@@ -29,7 +29,7 @@ _CONVERTING_FAILURE: Final = Failure(
 TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
 
 
-def is_too_large(body: bytes, value: RegisterValue) -> bool:
+def is_too_large(body: bytes, value: ConsensusValue) -> bool:
     """True if the encoded record exceeds the size limit. The limit is three times as high while the record also holds a
     transaction's pending write.
     """
@@ -57,7 +57,7 @@ class OwnEvents:
         return actor, self._new_versions.time_after(time_of(record))
 
 
-def apply_request(value: RegisterValue, request: Request) -> Result | Blocked:
+def apply_request(value: ConsensusValue, request: Request) -> Result | Blocked:
     """Apply one request or transaction step to `value`. Returns `Blocked` if an open transaction holds the key."""
     if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
         return value.apply(request)
@@ -65,7 +65,7 @@ def apply_request(value: RegisterValue, request: Request) -> Result | Blocked:
 
 
 def apply_once(
-    node: NodeContext, ring_version: int, bucket: BucketView, key: bytes, value: RegisterValue, one: WaitingRequest
+    node: NodeContext, ring_version: int, bucket: BucketView, key: bytes, value: ConsensusValue, one: WaitingRequest
 ) -> Result | Blocked:
     """Apply one request. If it may be a retry of a write whose id the key no longer lists, fail it as "unknown"."""
     request = one.request
@@ -79,7 +79,7 @@ def apply_once(
         return apply_request(value, request)
     recent, listed = node.storage.recent, value.operations
     waited_ms = node.pressure.waited_ms(request, one.limit.left_ms())
-    if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
+    if recent.consensus_key_may_have_forgotten(key, value.record, listed, request, waited_ms):
         return OUTCOME_FORGOTTEN
     if request.operation in listed and recent.has_proposed(key, request):
         request = replace(request, repeated=True)  # This is a retry, although an HTTP client may not mark it as one.
@@ -87,13 +87,13 @@ def apply_once(
         return OUTCOME_FORGOTTEN
     result = apply_request(value, request)
     if value.record is not None:
-        recent.note_register(key, listed, value.record, value.operations)
+        recent.note_consensus_key(key, listed, value.record, value.operations)
     return result
 
 
 def may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Delivery) -> bool:
     # The sender is not in this node's ring. If it has left, the replies stored for its retries
-    # (`values.registers.completions`) are gone.
+    # (`values.consensus.completions`) are gone.
     if delivery.member not in view.names:
         return delivery.attempt > 0 or ring_version > delivery.ring_version
     # The replies stored for retries are also lost if the bucket leaves `conflicts=none` and returns. That takes at
@@ -107,11 +107,11 @@ def encoded(
     view: NodeView,
     key: bytes,
     base: Record | None,
-    value: RegisterValue,
+    value: ConsensusValue,
     record: Record,
     ballot: Ballot,
     trace: int = 0,
-) -> tuple[Register, bytes]:
+) -> tuple[ConsensusRecord, bytes]:
     """Encode `record`, the successor of `base`. The new record's flags show whether a multi-key transaction has ever
     written the key (`values.transactions.traces`)."""
     pending, senders = value.pending, value.senders(view.names)
@@ -119,6 +119,6 @@ def encoded(
     if pending is not None:
         trace |= trace_left_by(pending, key)
     operations, refused = value.operations, value.refused
-    body = encode_register(record, ballot, operations, refused, senders, pending, trace)
+    body = encode_consensus_record(record, ballot, operations, refused, senders, pending, trace)
     clock, siblings = record.clock, record.siblings
-    return Register(clock, siblings, record.elements, ballot, operations, refused, senders, pending, trace), body
+    return ConsensusRecord(clock, siblings, record.elements, ballot, operations, refused, senders, pending, trace), body

@@ -7,7 +7,7 @@ from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.committer import Committer
 from quorate.node.consistent.transactions.recovery import TransactionRecovery
 from quorate.node.consistent.transactions.snapshot_service import SnapshotService
-from quorate.node.consistent.votes import RegisterVotes
+from quorate.node.consistent.votes import ConsensusVotes
 
 
 class Consensus:
@@ -15,7 +15,7 @@ class Consensus:
 
     def __init__(self, node: NodeContext, path: GroupPath, decisions: RingDecisions) -> None:
         self.groups = path.groups
-        self.votes = RegisterVotes(node, decisions)
+        self.votes = ConsensusVotes(node, decisions)
         self.backup_pause = BackupPause(node.ports, node.storage)
         self.transactions = Committer(node, path.groups, path.deliveries, self.backup_pause)
         self.recovery = TransactionRecovery(node, path.lock_table, self.backup_pause)

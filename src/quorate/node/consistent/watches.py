@@ -30,9 +30,9 @@ from quorate.net.waits import Wait, together
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.messages import AwaitWaiters, KeyAwaited, KeyChanged, WaitersServed, WatchKey
+from quorate.values.consensus.record_types import ConsensusRecord
 from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.intent_types import KeyName
-from quorate.values.registers.register_types import Register
 
 _WATCH_KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
 """A replica drops a watch that was not renewed for this long. A key with a blocked pop is announced at the same
@@ -186,9 +186,9 @@ class _Watchers:
         """
         self._keys_to_check: set[bytes] = set()
         self._task = self._ports.tasks.add("watch-cleanup", self._drop_expired_watches)
-        registers = node.storage.registers
-        registers.watched = self._watches_by_key
-        registers.on_watched.append(self.check_soon)
+        consensus_keys = node.storage.consensus_keys
+        consensus_keys.watched = self._watches_by_key
+        consensus_keys.on_watched.append(self.check_soon)
 
     def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
         key, watch = message.key, (member, message.number)
@@ -221,7 +221,7 @@ class _Watchers:
                 del self._delayed_push_replies[key]
             self._ports.scheduler.call_soon(partial(reply, None))
 
-    def _release_served(self, key: bytes, register: Register | None) -> None:
+    def _release_served(self, key: bytes, register: ConsensusRecord | None) -> None:
         """Release the delayed reply of each push whose version of `key` all blocked pops have read."""
         pops = [entry.seen.clock for entry in self._watches_by_key.get(key, {}).values() if entry.since_ms]
         has_intent = register is not None and register.pending is not None and register.pending.intent is not None

@@ -2,7 +2,7 @@
 
 They are in two places, both in `conflicts=none` buckets:
 
-- A register keeps the replies to forwarded writes and batches (`values.registers.completions`). Only their sender
+- A register keeps the replies to forwarded writes and batches (`values.consensus.completions`). Only their sender
   knows which it still awaits, and such a reply may be the only copy of a popped element. So the sender is asked for a
   write that changes nothing, but raises its floor.
 - The completion records of DynamoDB's updates and of HTTP requests are values. They are rewritten without the replies,
@@ -33,9 +33,9 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.committer import Committer
 from quorate.node.upkeep.messages import RELEASED_KEYS_MAX, ReleaseReplies, RepliesReleased
 from quorate.replica.streamer import Copy, RangeStreamer, range_of
+from quorate.values.consensus.stored_replies import ReplyId, replies_with_values
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.intent_types import KeyName
-from quorate.values.registers.stored_replies import ReplyId, replies_with_values
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import refused_put
 

@@ -15,14 +15,14 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import majority
 from quorate.interface.backups.history import Route, Segment
+from quorate.replica.consensus.messages import Entry
+from quorate.replica.consensus.tail_store import PREFIX
 from quorate.replica.history.net_changes import Rows, Step
-from quorate.replica.registers.messages import Entry
-from quorate.replica.registers.tail_store import PREFIX
 from quorate.storage.documents import strip_checksum
 from quorate.storage.envelope import digest_of, pack, unpack
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
+from quorate.values.consensus.records import merge_encoded
 from quorate.values.pages.page_set import PAGE_KEY_PREFIX
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
-from quorate.values.registers.registers import merge_encoded
 
 
 class ReplayedStore(Protocol):

@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.interface.backups.history import Position
 from quorate.metadata.users import User
-from quorate.replica.registers.tail_store import PREFIX as TAIL_PREFIX
+from quorate.replica.consensus.tail_store import PREFIX as TAIL_PREFIX
 from quorate.storage.documents import strip_checksum
 
 MARK_KEY: Final = b"\xffhistory mark"

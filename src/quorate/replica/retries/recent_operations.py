@@ -21,7 +21,7 @@ from typing import Any, Final
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.keyspace import bucket_of_storage_key
-from quorate.base.limits import REGISTER_OPERATIONS_MAX
+from quorate.base.limits import CONSENSUS_OPERATIONS_MAX
 from quorate.base.node_ports import Ports
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
@@ -94,7 +94,9 @@ class RecentOperations:
             self._note_gap(key)
         return found != NOT_BARE
 
-    def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
+    def note_consensus_key(
+        self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]
+    ) -> None:
         """Remember the operation ids in the new `record` of a `conflicts=none` key. `operations` is the key's new list
         of recent ids, and `listed` its previous list."""
         self.note_dropped(key, listed, operations)
@@ -106,7 +108,7 @@ class RecentOperations:
         """Remember the ids that a register has dropped when its list changed from `listed` to `operations`."""
         if may_skip_ids(listed, operations):
             self._note_gap(key)
-        elif len(operations) == REGISTER_OPERATIONS_MAX:
+        elif len(operations) == CONSENSUS_OPERATIONS_MAX:
             self.note_unlisted(key, listed[: listed.index(operations[0])])
 
     def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
@@ -184,16 +186,16 @@ class RecentOperations:
         hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
         return self._may_have_missed_attempt(key, record, request, waited_ms, hides)
 
-    def register_may_have_forgotten(
+    def consensus_key_may_have_forgotten(
         self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
     ) -> bool:
         """Like `may_be_forgotten`, for a register that lists the ids `operations`. It also checks requests that are not
         flagged as retries."""
         if request.operation in operations or has_seen_operation(record, request.operation):
             return False
-        hides = len(operations) == REGISTER_OPERATIONS_MAX
+        hides = len(operations) == CONSENSUS_OPERATIONS_MAX
         if hides and record is not None and request.context is not None and request.context.clock:
-            hides = writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
+            hides = writes_after(record.clock, request.context.clock) > CONSENSUS_OPERATIONS_MAX
         if self._remembered_digest(key, request.operation) > 0:
             return True
         return request.repeated and self._may_have_missed_attempt(key, record, request, waited_ms, hides)
@@ -221,7 +223,7 @@ class RecentOperations:
 def may_skip_ids(earlier: tuple[int, ...], later: tuple[int, ...]) -> bool:
     """True if a register may have had writes whose ids are in neither its `earlier` nor its `later` list of operation
     ids."""
-    return len(later) == REGISTER_OPERATIONS_MAX and later[0] not in earlier
+    return len(later) == CONSENSUS_OPERATIONS_MAX and later[0] not in earlier
 
 
 def _digest_of_value(value: bytes, delete: bool) -> int:

@@ -20,10 +20,10 @@ from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
 from quorate.storage.element_types import Expiry
 from quorate.storage.encoded import FALSE, FIXARRAY, FIXMAP, array_length, first_item, skip_values, uint_at
 from quorate.storage.envelope import HEADER_BYTES
+from quorate.values.consensus.records import may_have_pending
 from quorate.values.elements.elements import HASH, OBSERVED_RESET, expiry_elements
 from quorate.values.expiry.key_epochs import has_live_value, key_epoch_of
 from quorate.values.pages.layout import member_bytes
-from quorate.values.registers.registers import may_have_pending
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

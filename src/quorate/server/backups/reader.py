@@ -45,13 +45,13 @@ from quorate.server.backups.parts import Backup
 from quorate.server.backups.selection import EVERYTHING, Selection
 from quorate.storage.envelope import unpack
 from quorate.values.collections.merge import synced
+from quorate.values.consensus.records import may_have_pending, merge_encoded, trace_in
 from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_log import PageLog, log_prefix, page_ids_in, split_entry_key
 from quorate.values.pages.page_set import PAGE_KEY_PREFIX, PageSet, Rows, children_in, id_of, page_key, rows_in
-from quorate.values.registers.registers import may_have_pending, merge_encoded, trace_in
 from quorate.values.transactions.intents import resolve_for_restore
 from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY
 from quorate.values.versions.algebra import resolve_last_write_wins
@@ -135,7 +135,7 @@ class BackupReader:
                 streams.append(self._intact_records(node, space, read(node, space, start)))
         prefix = named = b""
         is_live = shows_one = False
-        for key, body in merged_records(streams, self._is_register, self._merge_records):
+        for key, body in merged_records(streams, self._is_consensus_key, self._merge_records):
             if not (prefix and key.startswith(prefix)):
                 partition, stored, _ = split_storage_key(key)
                 prefix, named = storage_key(partition, stored, b""), storage_key(partition, bucket_name(stored), b"")
@@ -230,7 +230,7 @@ class BackupReader:
                     bodies.append(unpack(key, stored)[2])
         return merge_encoded(bodies, lambda left, right: left) if bodies else None
 
-    def _is_register(self, key: bytes) -> bool:
+    def _is_consensus_key(self, key: bytes) -> bool:
         """True if the storage key belongs to a `conflicts=none` bucket."""
         return self._newest_bucket_table.properties(bucket_name(bucket_of_storage_key(key))).uses_consensus
 

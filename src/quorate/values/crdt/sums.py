@@ -309,7 +309,7 @@ def totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
     return context_resets_in(elements) + tuple(totals)
 
 
-def register_totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
+def consensus_totals_in(elements: Elements) -> tuple[ObservedReset, ...]:
     """Like `totals_in`, for a `conflicts=none` key. If the key has counters, the result includes the flag `PARTIAL`, so
     that the totals are checked if the context is used after the bucket has become always writable."""
     totals = totals_in(elements)
@@ -345,7 +345,7 @@ def lacks_totals(record: Record | None, seen: Context) -> bool:
     return False
 
 
-def misses_register_write(record: Record, seen: Context) -> bool:
+def misses_consensus_write(record: Record, seen: Context) -> bool:
     """True if a write under `conflicts=none` may have changed the key's counters or sketches since the read that
     returned `seen`."""
     for element in value_elements(record.elements):

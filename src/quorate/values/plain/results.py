@@ -7,8 +7,8 @@ from quorate.dynamo.versions.kinds import has_blind_flag, kind_of, with_blind_fl
 from quorate.dynamo.versions.record import Context, Element, Record
 from quorate.storage.element_types import Expiry
 from quorate.values.crdt.sums import (
+    consensus_totals_in,
     effective_resets,
-    register_totals_in,
     totals_in,
     without_reset_increments,
 )
@@ -70,7 +70,7 @@ def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> G
 
 def context_with_totals(record: Record, name: int, shows: bool) -> Context:
     """The context of `record`, including each actor's total in a counter (`values.crdt.sums`)."""
-    marks = totals_in(record.elements) if shows else register_totals_in(record.elements)
+    marks = totals_in(record.elements) if shows else consensus_totals_in(record.elements)
     if record.elements and not record.siblings:
         return Context(record.clock, latest_time(record.elements), name, (), marks, () if shows else None)
     context = replace(context_of(record, name), marks=marks)

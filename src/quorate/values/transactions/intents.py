@@ -23,13 +23,13 @@ from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Actor, Record
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.values.collections.open_value import NextEvent
+from quorate.values.consensus.next_values import ConsensusValue, Request, Result
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import encode_consensus_record, pending_in, trace_in
 from quorate.values.elements.changes import ALWAYS, CLEAR, is_long
 from quorate.values.expiry.key_epochs import has_expired, has_live_value
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending
 from quorate.values.pages.page_set import PageSet
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.register_values import RegisterValue, Request, Result
-from quorate.values.registers.registers import encode_register, pending_in, trace_in
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import (
     Abort,
@@ -56,7 +56,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_put: Final = msgspec.msgpack.Decoder(PutRequest).decode
 
 _PagingArguments = tuple[PageSet | None, int]
-"""The `pages` and `fanout` arguments of `RegisterValue`, which it needs for large collections."""
+"""The `pages` and `fanout` arguments of `ConsensusValue`, which it needs for large collections."""
 
 
 class Blocked(NamedTuple):
@@ -67,7 +67,7 @@ class Blocked(NamedTuple):
     """For a get, the value to return if the transaction has not committed yet. None if the request must wait."""
 
 
-def apply(value: RegisterValue, request: Request) -> Result | Blocked:
+def apply(value: ConsensusValue, request: Request) -> Result | Blocked:
     """Apply a transaction step, or an ordinary request to a register that may have an intent."""
     intent = (value.pending or _NOTHING_PENDING).intent
     if not isinstance(request, PutRequest):
@@ -97,7 +97,7 @@ def resolve_for_restore(
     if has_commit_record(pending_in(body_of(intent.primary) or b""), intent.transaction):
         record = if_committed(key, record, intent, pages)
     trace = trace_in(body)
-    return encode_register(record, NO_BALLOT, trace=trace) if trace else encode_record(record)
+    return encode_consensus_record(record, NO_BALLOT, trace=trace) if trace else encode_record(record)
 
 
 def if_committed(
@@ -116,7 +116,7 @@ def if_committed(
 
 def _value_after_commit(
     record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _PagingArguments
-) -> RegisterValue:
+) -> ConsensusValue:
     """Return the value of `record` after the put in `intent`."""
     value = _as_prepared(record, intent, key, next_event, paging)
     if intent.write:
@@ -129,7 +129,7 @@ def has_commit_record(pending: Pending | None, transaction: int) -> bool:
     return pending is not None and any(one.transaction == transaction for one in pending.commit_records)
 
 
-def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
+def _get_under(intent: Intent, value: ConsensusValue, request: GetRequest) -> Result | Blocked:
     """Answer a get of a key that holds `intent`. The result is `Blocked` if the intent's transaction may change the
     key."""
     if value.record is not None and has_expired(value.record, value.now_ms()):
@@ -138,7 +138,7 @@ def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Res
     return Blocked(intent, found) if intent.write and isinstance(found, GetResult) else found
 
 
-def _apply_step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+def _apply_step(value: ConsensusValue, request: PutRequest, step: Step) -> Result:
     if isinstance(step, (Prepare, Guard)):
         return _prepare(value, request, step)
     if isinstance(step, Commit):
@@ -154,7 +154,7 @@ def _apply_step(value: RegisterValue, request: PutRequest, step: Step) -> Result
     return Failure("caller", f"the step {type(step).__name__} cannot be applied to a single key")
 
 
-def _prepare(value: RegisterValue, request: PutRequest, step: Prepare | Guard) -> Result:
+def _prepare(value: ConsensusValue, request: PutRequest, step: Prepare | Guard) -> Result:
     """Store the step's intent."""
     pending = value.pending or _NOTHING_PENDING
     intent = step.intent
@@ -185,7 +185,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Prepare | Guard) -
     return replace(DONE, outcomes=outcomes)
 
 
-def _commit(value: RegisterValue, request: PutRequest, step: Commit) -> Result:
+def _commit(value: ConsensusValue, request: PutRequest, step: Commit) -> Result:
     """Apply a `Commit` step to the transaction's primary key."""
     if has_commit_record(value.pending, step.transaction):
         return DONE
@@ -208,7 +208,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Commit) -> Result:
     return DONE
 
 
-def _verdict(value: RegisterValue, request: PutRequest, step: VerdictStep) -> int:
+def _verdict(value: ConsensusValue, request: PutRequest, step: VerdictStep) -> int:
     """Return `COMMITTED`, `ABORTED` or `OPEN` for a transaction. `value` is the state of its primary key. Any step but
     `Check` aborts an open transaction."""
     if has_commit_record(value.pending, step.transaction):
@@ -231,7 +231,7 @@ def _verdict(value: RegisterValue, request: PutRequest, step: VerdictStep) -> in
     return ABORTED
 
 
-def _resolve(value: RegisterValue, key: bytes, step: Apply | Discard) -> None:
+def _resolve(value: ConsensusValue, key: bytes, step: Apply | Discard) -> None:
     """Apply an `Apply` or `Discard` step, which removes the transaction's intent."""
     pending = value.pending or _NOTHING_PENDING
     intent = pending.intent
@@ -243,13 +243,13 @@ def _resolve(value: RegisterValue, key: bytes, step: Apply | Discard) -> None:
     _set_pending(value, None, pending.commit_records)
 
 
-def _drop_commit_records(value: RegisterValue, step: Commit | Forget) -> None:
+def _drop_commit_records(value: ConsensusValue, step: Commit | Forget) -> None:
     if value.pending is not None and step.finished:
         kept = [one for one in value.pending.commit_records if one.transaction not in step.finished]
         _set_pending(value, value.pending.intent, tuple(kept))
 
 
-def _set_pending(value: RegisterValue, intent: Intent | None, commit_records: tuple[CommitRecord, ...]) -> None:
+def _set_pending(value: ConsensusValue, intent: Intent | None, commit_records: tuple[CommitRecord, ...]) -> None:
     value.pending = Pending(intent, commit_records) if intent is not None or commit_records else None
 
 
@@ -266,14 +266,14 @@ class _StoppedClock:
 
 def _as_prepared(
     record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _PagingArguments
-) -> RegisterValue:
+) -> ConsensusValue:
     """Wrap `record` with a clock stopped at the intent's time, so that the put has the same result as in its trial
     run."""
 
     def event(before: Record | None) -> tuple[Actor, int]:
         return next_event(before)[0], max(intent.now_ms << LOGICAL_BITS, context_of(before).time + 1)
 
-    return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, *paging)
+    return ConsensusValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, *paging)
 
 
 def _placeholder_actor_and_time(record: Record | None) -> tuple[Actor, int]:

@@ -2,7 +2,7 @@
 
 When members are lost, `interface.partial_transactions` must tell which buckets may hold half-applied transactions. So
 an intent (pending write) or a commit record (`protocol`) sets the trace, and every later version of the key inherits
-it. Each node notes the buckets in which it has stored a trace (`replica.registers.traced_buckets`).
+it. Each node notes the buckets in which it has stored a trace (`replica.consensus.traced_buckets`).
 
 Rejected: a flag in the ring, because a bucket's first transaction would then need a majority of all members. Also
 rejected: looking for intents and commit records, which would miss a replica that got only the final value, by repair.
@@ -22,7 +22,7 @@ TRACED_BUCKETS_MAX: Final = 1_000
 """The most buckets with traces that one node tracks individually. With more, the node assumes that every bucket has
 traces."""
 
-# The bits of a trace. `values.registers.registers` uses a third bit of the same byte for another purpose.
+# The bits of a trace. `values.consensus.records` uses a third bit of the same byte for another purpose.
 WRITTEN: Final = 1
 """A transaction wrote this key together with others."""
 ACROSS_BUCKETS: Final = 2

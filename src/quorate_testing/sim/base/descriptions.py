@@ -18,6 +18,8 @@ from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Context, Sibling, VersionVector
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
 from quorate.net.messages import PeerMessage, Status
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
+from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.elements.changes import (
     ADD,
     ASSIGN,
@@ -48,8 +50,6 @@ from quorate.values.elements.changes import (
     WITHDRAW,
     Change,
 )
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
-from quorate.values.registers.registers import decode_register
 from quorate.values.requests import PutRequest
 
 FIELD_LENGTH_MAX = 60
@@ -158,7 +158,7 @@ def describe_key(stored_key: bytes) -> str:
 def describe_body(body: bytes) -> str:
     """Describe an encoded record."""
     try:
-        record = decode_register(body)
+        record = decode_consensus_record(body)
     except QuorateError, ValueError:
         return f"{len(body)} bytes"
     elements = [

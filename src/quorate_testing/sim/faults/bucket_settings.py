@@ -26,7 +26,7 @@ class BucketChanges:
 
     def __init__(self, cluster: Cluster, faults: Faults, streams: Streams, registers: bool) -> None:
         """`registers` is true if clients use the `conflicts=none` bucket."""
-        self._has_register_bucket = registers
+        self._has_consensus_bucket = registers
         self._cluster = cluster
         self._faults = faults
         self._rng = rng = streams.stream("tuning")
@@ -63,7 +63,7 @@ class BucketChanges:
         node = machines[number].node
         assert node is not None, "a machine that is ready runs one"
         bucket = (
-            BUCKET_REGISTERS if self._has_register_bucket and fault.rng.chance(REGISTERS_SHARE) else BUCKET_CHANGING
+            BUCKET_REGISTERS if self._has_consensus_bucket and fault.rng.chance(REGISTERS_SHARE) else BUCKET_CHANGING
         )
         changes = self._choose_changes(fault.rng) if bucket == BUCKET_CHANGING else self._choose_n(fault.rng)
         if self._cluster.pins and fault.rng.chance(0.5):

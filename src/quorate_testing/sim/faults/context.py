@@ -182,7 +182,7 @@ class FaultContext:
         """
         machines = [self.cluster.machines[number] for number in self.cluster.present_machines()]
         if not any(
-            one.node is not None and one.node.storage.registers.traced.may_have_any_traces() for one in machines
+            one.node is not None and one.node.storage.consensus_keys.traced.may_have_any_traces() for one in machines
         ):
             return False
         return any(one.number != victim and one.is_emptied() for one in machines)
@@ -211,14 +211,14 @@ class FaultContext:
 
     def can_lose(self, victim: int, wiped: bool, others_may_lose_unsynced: bool, only_key: bytes | None = None) -> bool:
         """True if all acknowledged writes would survive the loss of the victim's copy of `only_key`, or of all keys."""
-        if not self._registers_keep_majority(victim, only_key):
+        if not self._consensus_keeps_majority(victim, only_key):
             return False
         clocks = self.promised()
         if only_key is not None:
             clocks = {only_key: clocks[only_key]} if only_key in clocks else {}
         return self.cluster.copies.can_lose(clocks, victim, wiped, others_may_lose_unsynced)
 
-    def _registers_keep_majority(self, victim: int, only_key: bytes | None) -> bool:
+    def _consensus_keeps_majority(self, victim: int, only_key: bytes | None) -> bool:
         """True if `victim` may lose its votes on `conflicts=none` keys, because all other replicas still have
         theirs."""
         cluster = self.cluster

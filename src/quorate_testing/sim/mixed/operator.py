@@ -22,9 +22,9 @@ from quorate.interface.store import Admin, RestoredRecord
 from quorate.metadata.bucket_epochs import Restore
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
+from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.pages.page_set import PageSet
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
-from quorate.values.registers.registers import decode_register
 from quorate_testing.sim.cluster.candidates import Candidates
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.machine.pages import with_pages
@@ -174,8 +174,10 @@ class Operator:
         ]
         highest: dict[bytes, Ballot] = {}
         for key, body in copies:
-            highest[key] = max(highest.get(key, NO_BALLOT), decode_register(body).ballot)
-        return [(key, body) for key, body in copies if decode_register(body).ballot in (NO_BALLOT, highest[key])]
+            highest[key] = max(highest.get(key, NO_BALLOT), decode_consensus_record(body).ballot)
+        return [
+            (key, body) for key, body in copies if decode_consensus_record(body).ballot in (NO_BALLOT, highest[key])
+        ]
 
     def begin_restore(self, bucket: str, backup: Backup) -> None:
         epoch = max([epoch_of(actor) for _, body in backup for actor in decode_record(body).clock], default=0)

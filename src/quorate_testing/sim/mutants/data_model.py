@@ -32,10 +32,10 @@ from quorate.replica.pages.store import PageStore
 from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.storage.element_types import Element
 from quorate.values.collections import reset_trees
+from quorate.values.consensus import next_values
 from quorate.values.crdt import events, sketches
 from quorate.values.expiry import kept_expiry
 from quorate.values.plain import second_round
-from quorate.values.registers import register_values
 from quorate.values.versions import algebra
 from quorate.values.versions import expiry_origins as origins
 from quorate_testing.sim.base.check_names import Check
@@ -112,7 +112,7 @@ def a_drain_hides_concurrent_increments(patches: Patches) -> None:
 
 @_mixed_workload_mutant("A condition does not see that its key has expired.", "string", "none", "bucket ttl", "context")
 def expiry_is_not_decided(patches: Patches) -> None:
-    patches.replace(register_values, "tombstone_if_expired", lambda record, now_ms: None)
+    patches.replace(next_values, "tombstone_if_expired", lambda record, now_ms: None)
 
 
 @_mixed_workload_mutant("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
@@ -212,7 +212,7 @@ def a_conversion_has_no_plan(patches: Patches) -> None:
     unseen_because="few seeds change a key between a read and the end of a conversion; a scenario covers it",
 )
 def a_context_outlives_its_register(patches: Patches) -> None:
-    patches.replace(new_versions, "misses_register_write", lambda record, seen: False)
+    patches.replace(new_versions, "misses_consensus_write", lambda record, seen: False)
 
 
 @mutant(
@@ -285,7 +285,7 @@ def an_expiry_uncovers_an_older_value(patches: Patches) -> None:
 
 @_mixed_workload_mutant("A repeat that is too old to recognise is applied again.", "string", "none", "repeat")
 def an_old_repeat_is_applied_again(patches: Patches) -> None:
-    for name in ("may_be_forgotten", "was_replaced", "register_may_have_forgotten"):
+    for name in ("may_be_forgotten", "was_replaced", "consensus_key_may_have_forgotten"):
         patches.replace(RecentOperations, name, lambda *arguments: False)
 
 

@@ -9,8 +9,8 @@ from quorate.node.consistent.groups.election import LEADER_SILENCE_MS, Election
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.service import Groups
-from quorate.node.consistent.votes import RegisterVotes
-from quorate.replica.registers.abstention import Abstention
+from quorate.node.consistent.votes import ConsensusVotes
+from quorate.replica.consensus.abstention import Abstention
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.mutants.groups import DETECTING_CHECKS, WHY_ONLY_A_SCENARIO_FINDS_IT
 from quorate_testing.sim.mutants.patches import Patches
@@ -39,7 +39,7 @@ def a_rebooted_voter_does_not_wait(patches: Patches) -> None:
     unseen_because=WHY_ONLY_A_SCENARIO_FINDS_IT,
 )
 def a_reboot_hides_a_lost_disk(patches: Patches) -> None:
-    patches.replace(RegisterVotes, "_has_only_rebooted", lambda self: True)
+    patches.replace(ConsensusVotes, "_has_only_rebooted", lambda self: True)
 
 
 @mutant(

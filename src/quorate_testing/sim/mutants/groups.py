@@ -13,10 +13,10 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.programs import GroupKeys
 from quorate.node.consistent.groups.service import Groups
-from quorate.replica.registers.tail import EntryFate, Tail
-from quorate.replica.registers.tail_store import TailStore
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.register_values import RegisterValue
+from quorate.replica.consensus.tail import EntryFate, Tail
+from quorate.replica.consensus.tail_store import TailStore
+from quorate.values.consensus.next_values import ConsensusValue
+from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.step_types import RunBatch
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, FAILOVER, MEMBERSHIP
 from quorate_testing.sim.base.options import SimOptions
@@ -231,7 +231,7 @@ def a_repeated_commit_runs_again(patches: Patches) -> None:
     def earlier(self: Any, delivery: Any) -> None:
         genuine(self, delivery)
 
-    genuine = patches.replace(RegisterValue, "earlier", earlier)
+    genuine = patches.replace(ConsensusValue, "earlier", earlier)
 
 
 @mutant(
@@ -296,7 +296,7 @@ def a_repeated_batch_runs_again(patches: Patches) -> None:
         if type(request.step) is not RunBatch:
             genuine(self, delivery, request, result)
 
-    genuine = patches.replace(RegisterValue, "complete", complete)
+    genuine = patches.replace(ConsensusValue, "complete", complete)
 
 
 @mutant(

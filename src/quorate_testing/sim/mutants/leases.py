@@ -3,8 +3,8 @@
 from collections.abc import Container
 from typing import Final
 
-from quorate.replica.registers.lease_grants import LeaseGrants
-from quorate.values.registers.read_leases import ReadLease
+from quorate.replica.consensus.lease_grants import LeaseGrants
+from quorate.values.consensus.read_leases import ReadLease
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.leases.clients import CHECK_NAME
 from quorate_testing.sim.mutants.patches import Patches

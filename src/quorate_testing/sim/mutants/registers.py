@@ -8,11 +8,11 @@ from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.node.consistent.groups import executor
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.groups.loads import Loads
-from quorate.replica.registers.abstention import Abstention
-from quorate.replica.registers.tail import ballot_for_entry
-from quorate.replica.registers.tail_store import TailStore
-from quorate.values.registers import register_values
-from quorate.values.registers.register_types import Ballot
+from quorate.replica.consensus.abstention import Abstention
+from quorate.replica.consensus.tail import ballot_for_entry
+from quorate.replica.consensus.tail_store import TailStore
+from quorate.values.consensus import next_values
+from quorate.values.consensus.record_types import Ballot
 from quorate_testing.sim.base.fault_kinds import FAILOVER
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
@@ -96,7 +96,7 @@ def a_proposer_overlooks_what_others_hold(patches: Patches) -> None:
 
 @mutant("A register does not remember whose writes it has taken.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
 def a_retry_is_a_write_of_its_own(patches: Patches) -> None:
-    patches.replace(register_values, "operations_of", lambda record: ())
+    patches.replace(next_values, "operations_of", lambda record: ())
 
 
 @mutant(

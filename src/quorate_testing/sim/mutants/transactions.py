@@ -12,8 +12,8 @@ from quorate.node.consistent.groups import executor
 from quorate.node.consistent.transactions import committer
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.recovery import TransactionRecovery
+from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.elements.changes import ALWAYS
-from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Check, LockedWrite, Prepare
 from quorate.values.transactions import intents
@@ -65,7 +65,7 @@ def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def an_intent_ignores_the_version(patches: Patches) -> None:
-    def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
+    def prepare(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None), step)
 
     genuine = patches.replace(intents, "_prepare", prepare)
@@ -73,7 +73,7 @@ def an_intent_ignores_the_version(patches: Patches) -> None:
 
 @mutant("An intent replaces that of another transaction.", DETECTING_CHECKS, WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def an_intent_replaces_another(patches: Patches) -> None:
-    def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
+    def prepare(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
         if value.pending is not None:
             value.pending = replace(value.pending, intent=None)
         return genuine(value, request, step)
@@ -83,7 +83,7 @@ def an_intent_replaces_another(patches: Patches) -> None:
 
 @mutant("A transaction commits although its primary has changed.", DETECTING_CHECKS, WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def the_commit_ignores_the_version(patches: Patches) -> None:
-    def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
+    def commit(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None, condition=ALWAYS), step)
 
     genuine = patches.replace(intents, "_commit", commit)
@@ -96,7 +96,7 @@ def the_commit_ignores_the_version(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def an_abort_does_not_write_the_primary(patches: Patches) -> None:
-    def verdict(value: RegisterValue, request: PutRequest, step: Any) -> Any:
+    def verdict(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
         found = genuine(value, request, Check(step.transaction))
         return ABORTED if found == OPEN and type(step) is not Check else found
 
@@ -120,7 +120,7 @@ def reads_ignore_intents(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def writes_ignore_intents(patches: Patches) -> None:
-    def apply(value: RegisterValue, request: GetRequest | PutRequest) -> Any:
+    def apply(value: ConsensusValue, request: GetRequest | PutRequest) -> Any:
         result = genuine(value, request)
         is_write = isinstance(request, PutRequest) and (request.step is None or type(request.step) is LockedWrite)
         return value.apply(request) if is_write and isinstance(result, intents.Blocked) else result
@@ -148,7 +148,7 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:
-    def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
+    def commit(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
         commit_records = value.pending.commit_records if value.pending is not None else ()
         return genuine(
             value, request, replace(step, finished=tuple(commit_record.transaction for commit_record in commit_records))
@@ -164,7 +164,7 @@ def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def a_resolution_takes_any_intent(patches: Patches) -> None:
-    def resolve(value: RegisterValue, key: bytes, step: Any) -> None:
+    def resolve(value: ConsensusValue, key: bytes, step: Any) -> None:
         intent = value.pending.intent if value.pending is not None else None
         genuine(value, key, step if intent is None else replace(step, transaction=intent.transaction))
 

@@ -19,7 +19,7 @@ from quorate.base.options import NodeOptions
 from quorate.data.session import Operation
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.node.consistent.groups.election import RETAKE_LEAD_AFTER_MS
-from quorate.values.registers.register_types import Ballot
+from quorate.values.consensus.record_types import Ballot
 from quorate_testing.sim.base.founding import new_metadata, with_defaults
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.layout import CLUSTER_ID, Layout, make_members

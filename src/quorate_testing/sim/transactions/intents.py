@@ -7,8 +7,8 @@ from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
+from quorate.values.consensus.records import pending_in
 from quorate.values.intent_types import Pending
-from quorate.values.registers.registers import pending_in
 from quorate_testing.sim.cluster.cluster import Cluster
 
 BEFORE_COMMIT: Final = "before the commit"
@@ -61,7 +61,7 @@ def _unfinished_on_node(node: Node) -> list[tuple[bytes, Pending]]:
     """Return one member's unfinished transactions. Most intents are resolved before a checkpoint, so they appear
     only in a group's log.
     """
-    latest: dict[bytes, Pending | None] = dict(node.storage.registers.open)
+    latest: dict[bytes, Pending | None] = dict(node.storage.consensus_keys.open)
     for tail in node.storage.tails.busy:
         latest.update({key: pending_in(body) for key, body in tail.recent.items()})
     return [(key, pending) for key, pending in latest.items() if pending is not None]

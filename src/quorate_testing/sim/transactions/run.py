@@ -8,8 +8,8 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
 from quorate.interface.membership import Remedy
 from quorate.interface.store import Admin
+from quorate.values.consensus.records import is_being_written
 from quorate.values.expiry.key_epochs import has_live_value
-from quorate.values.registers.registers import is_being_written
 from quorate_testing.sim.base.fault_kinds import BLACKOUT
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.options import SimOptions
@@ -187,7 +187,7 @@ class TransactionSimulation(Phases[Load]):
         )
         self.wait(lambda: bool(replies), "a forced ring change was never answered")
         self.load.table.count("force done" if isinstance(replies[0], Admin) else "force refused")
-        held = [node.storage.registers.held(cluster.locate(*split_name(key.encode()))).register for key in keys]
+        held = [node.storage.consensus_keys.held(cluster.locate(*split_name(key.encode()))).register for key in keys]
         left = [key for key, one in zip(keys, held, strict=True) if one is not None and has_live_value(one, 0)]
         if isinstance(replies[0], Admin) and 0 < len(left) < len(keys):
             self._violations.append(Violation("force", f"of a transaction on {len(keys)} keys, only {left} are left"))

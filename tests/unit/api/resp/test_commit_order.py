@@ -7,7 +7,7 @@ import pytest
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.interface.notifications.messages import ChannelMessage, FrontEndAsk, KeysChanged
 from quorate.node.queries.channels.deliveries import DELIVERY_WAIT_MS
-from quorate.replica.registers.messages import Accept, Accepted
+from quorate.replica.consensus.messages import Accept, Accepted
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.protocols.cluster_client import ClusterClient
 from tests.support.protocols.resp_session import Command

@@ -7,7 +7,7 @@ import pytest
 from quorate.base import limits
 from quorate.dynamo.quorum.jobs import partition_of
 from quorate.node.consistent.messages import AwaitWaiters, KeyChanged
-from quorate.values.registers.read_leases import GRANT_MS
+from quorate.values.consensus.read_leases import GRANT_MS
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.support.scenarios.isolated_sessions import Client, Clients
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.limits import GRACE_DEFAULT_MS, REGISTER_OPERATIONS_MAX
+from quorate.base.limits import CONSENSUS_OPERATIONS_MAX, GRACE_DEFAULT_MS
 from quorate.client.wire.protocol import Command, Safety
 from quorate.dynamo.quorum.messages import HintedWrite, Write
 from quorate.dynamo.requests import PutResult
@@ -101,7 +101,7 @@ def test_a_replica_that_has_lost_its_disk_does_not_count_towards_the_quorum_of_a
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-@pytest.mark.parametrize("writes", [1, 17, REGISTER_OPERATIONS_MAX, 150])
+@pytest.mark.parametrize("writes", [1, 17, CONSENSUS_OPERATIONS_MAX, 150])
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_retried_write_is_not_applied_again(conflicts: str, writes: int, delete: bool, restart: bool) -> None:
@@ -125,7 +125,7 @@ def test_a_forgotten_conditional_write_has_an_unknown_outcome_when_retried(condi
     if condition == IF_PRESENT:
         cluster.put(1, KEY, b"before")
     cluster.put(1, KEY, b"first", operation=7, condition=condition)
-    overwrite(cluster, REGISTER_OPERATIONS_MAX)
+    overwrite(cluster, CONSENSUS_OPERATIONS_MAX)
     assert kind_of(cluster.put(1, KEY, b"first", operation=7, condition=condition, repeated=True)) == "unknown"
     assert cluster.values(1, KEY) == [b"later"]
 
@@ -361,7 +361,7 @@ def test_a_retry_in_an_isolated_region_has_an_unknown_outcome(conflicts: str) ->
 def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str) -> None:
     cluster = outcome_cluster(3, conflicts, options=OPTIONS)
     cluster.put(1, KEY, b"first", operation=7)
-    overwrite(cluster, REGISTER_OPERATIONS_MAX)
+    overwrite(cluster, CONSENSUS_OPERATIONS_MAX)
     stop_nodes(cluster, 1, 2, 3)
     cluster.wait(1)
     resume_nodes(cluster, 1, 2, 3)
@@ -373,7 +373,7 @@ def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str
 @pytest.mark.parametrize("conflicts", KINDS)
 def test_an_old_importer_can_overwrite_a_frequently_written_key(conflicts: str) -> None:
     cluster = outcome_cluster(3, conflicts, options=OPTIONS)
-    overwrite(cluster, REGISTER_OPERATIONS_MAX + 1)
+    overwrite(cluster, CONSENSUS_OPERATIONS_MAX + 1)
     stop_nodes(cluster, 1, 2, 3)
     cluster.wait(1)
     resume_nodes(cluster, 1, 2, 3)

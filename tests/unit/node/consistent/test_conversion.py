@@ -12,9 +12,9 @@ from quorate.interface.store import Admin
 from quorate.node.available.plain.replacing import begin_second_round
 from quorate.node.queries.listing.messages import ScanReply
 from quorate.replica.new_versions import FirstRound
+from quorate.values.consensus.records import decode_consensus_record, merge_encoded
 from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.registers.registers import decode_register, merge_encoded
 from quorate.values.requests import PutRequest
 from tests.support.clusters.conversion_cluster import cluster_with_stalled_plan
 from tests.support.clusters.exchange_cluster import stored_key
@@ -43,7 +43,9 @@ def test_writes_made_while_a_bucket_was_temporarily_always_writable_are_not_lost
     assert isinstance(cluster.put(first, b"k", b"2", seen, delete=delete), PutResult)
     cluster.world.run(50)
     bodies = [body for body in cluster.bodies(b"k") if body is not None]
-    assert decode_register(merge_encoded(bodies)).siblings == decode_register(bodies[second - 1]).siblings
+    assert (
+        decode_consensus_record(merge_encoded(bodies)).siblings == decode_consensus_record(bodies[second - 1]).siblings
+    )
     cluster.heal(introduced=True)
     configure_bucket(cluster, second, conflicts="none")
     cluster.kill(first)

@@ -11,10 +11,10 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import ExpiryRequest
+from quorate.values.consensus.completions import REPLIES_BYTES_MAX
+from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, EXCHANGE, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER, SET
-from quorate.values.registers.completions import REPLIES_BYTES_MAX
-from quorate.values.registers.registers import decode_register
 from quorate.values.requests import Delivery, ForwardPut, PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 
@@ -183,7 +183,7 @@ def test_a_key_keeps_one_completion_record_per_forwarding_node() -> None:
     assert scene.value() == [b"40"]
     body = scene.cluster.bodies(b"k")[scene.proposer - 1]
     assert body is not None
-    assert [len(sender.results) for sender in decode_register(body).senders] == [1]
+    assert [len(sender.results) for sender in decode_consensus_record(body).senders] == [1]
 
 
 def test_a_write_from_a_non_replica_succeeds_once_when_the_leader_is_paused() -> None:

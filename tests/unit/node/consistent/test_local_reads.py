@@ -8,8 +8,8 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.metadata.users import NOTHING
+from quorate.values.consensus.records import is_being_written
 from quorate.values.intent_types import Intent
-from quorate.values.registers.registers import is_being_written
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Prepare
 from tests.support.clusters.table_cluster import TABLE, Refused, index, item, values

@@ -8,9 +8,9 @@ from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.node.consistent.votes import FORGOTTEN_KEY
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.register_values import RegisterValue
-from quorate.values.registers.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
+from quorate.values.consensus.next_values import ConsensusValue
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import CLOCK_ENTRIES_MAX, decode_consensus_record, encode_consensus_record
 from quorate.values.requests import PutRequest
 from tests.support.clusters.register_cluster import proposals_to, put, read_values, register_cluster
 from tests.support.clusters.small_cluster import SmallCluster
@@ -44,10 +44,10 @@ def test_a_pruned_version_vector_still_covers_the_replaced_write() -> None:
     dot, latest = (make_actor(1, 5), 1), make_actor(3, 1_000)
     clock = {dot[0]: dot[1], **{make_actor(3, 100 + number): 1 for number in range(CLOCK_ENTRIES_MAX)}}
     base = Record(clock, [Sibling(*dot, 1, b"1")])
-    register = RegisterValue(lambda record: (latest, 2), Ports(World()), b"k", base, 0)
+    register = ConsensusValue(lambda record: (latest, 2), Ports(World()), b"k", base, 0)
     result = register.apply(PutRequest(b"b", b"k", b"2"))
     assert isinstance(result, PutResult) and register.record is not None
-    stored = decode_register(encode_register(register.record, NO_BALLOT))
+    stored = decode_consensus_record(encode_consensus_record(register.record, NO_BALLOT))
     assert len(stored.clock) < len(clock) and covers(stored.clock, *dot)
     assert result.context.clock == stored.clock, "the writer can go on with it"
 

@@ -6,15 +6,15 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.limits import REGISTER_OPERATIONS_MAX
+from quorate.base.limits import CONSENSUS_OPERATIONS_MAX
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record_types import Context
 from quorate.interface.store import Admin, KeysRequest
-from quorate.replica.registers.messages import Prepare
+from quorate.replica.consensus.messages import Prepare
+from quorate.values.consensus import records
 from quorate.values.elements.changes import ADD, ASSIGN, IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.values.elements.elements import COUNTER, HASH
-from quorate.values.registers import registers
 from quorate.values.requests import PutRequest
 from tests.support.clusters.exchange_cluster import damage_record
 from tests.support.clusters.register_cluster import put, read_values
@@ -122,7 +122,7 @@ def test_a_retried_write_keeps_elements_that_were_added_since() -> None:
 def test_a_retry_has_an_unknown_outcome_once_later_writes_have_evicted_its_operation_id() -> None:
     cluster = new_cluster()
     seen = put(cluster, 1, b"5").context
-    for number in range(REGISTER_OPERATIONS_MAX):
+    for number in range(CONSENSUS_OPERATIONS_MAX):
         put(cluster, 1 + number % 3, b"6", operation=1 + number)
     again = {"context": seen, "condition": IF_UNCHANGED, "repeated": True}
     assert put(cluster, 1, b"6", **again, operation=1).done
@@ -262,9 +262,9 @@ def test_a_leaders_term_ends_when_the_ring_version_changes() -> None:
 
 def test_a_write_during_a_plan_needs_a_majority_of_both_old_and_new_replicas() -> None:
     before, after = (1, 2, 3), (3, 4, 5)
-    assert registers.is_majority((before, after), (2, 3, 4))
-    assert not registers.is_majority((before, after), before)
-    assert not registers.is_majority((before, after), after)
+    assert records.is_majority((before, after), (2, 3, 4))
+    assert not records.is_majority((before, after), before)
+    assert not records.is_majority((before, after), after)
 
 
 @pytest.mark.parametrize("age_ms", [0, 50, 200])

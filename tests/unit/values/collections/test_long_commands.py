@@ -14,13 +14,13 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.available.plain.replacing import begin_second_round
+from quorate.replica.consensus.messages import Accept
 from quorate.replica.new_versions import FirstRound
 from quorate.replica.pages.messages import PagesOffer
-from quorate.replica.registers.messages import Accept
+from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.elements.changes import ASSIGN, Change, adopts_tree
 from quorate.values.elements.elements import HASH
-from quorate.values.registers.registers import decode_register
 from quorate.values.requests import PutRequest
 from tests.support.clusters.paged_cluster import (
     both_bucket_kinds,
@@ -154,7 +154,7 @@ def test_a_transaction_can_rename_large_collections_and_keep_using_them():
     assert found == [[], list(range(1, 20)), list(range(20)), list(range(21))]
     assert 0 < redis.call("TTL", "b:z") <= 100
     entries = [entry for _, _, one in cluster.sent if isinstance(one, Accept) for entry in one.entries]
-    registers = [decode_register(body) for entry in entries for body in entry.records.values()]
+    registers = [decode_consensus_record(body) for entry in entries for body in entry.records.values()]
     intents = [one.pending.intent.write for one in registers if one.pending and one.pending.intent]
     assert intents and not any(
         adopts_tree(msgpack.decode(write, type=PutRequest).changes) for write in intents if write

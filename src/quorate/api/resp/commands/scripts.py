@@ -93,7 +93,7 @@ def _eval_command(name: str, summary: str, read_only: bool, script: Script, exam
         runs = _ScriptRuns(digest, source, invocation, only_reads, allows_oom)
         if call.workspace is not None:
             return await runs.run(call)
-        if keys and not call.is_register(keys[0]):
+        if keys and not call.is_consensus_key(keys[0]):
             return await run_on_one_key(call, keys[0], runs.run, Access.READ if only_reads else Access.UPDATE)
         return await run_until_outcome_known(call, keys, runs.run)
 

@@ -124,7 +124,7 @@ class Marks(Component):
         standing = self._standing = self._describe(replication, before if second % SEGMENT_S else None)
         if standing != before:
             rows.append((STANDING_KEY, _encode(standing)))
-        traces = _encode(self._storage.registers.traced.traces())
+        traces = _encode(self._storage.consensus_keys.traced.traces())
         if begins_run or traces != self._traces:
             rows.append((TRACES_KEY, traces))
         run = 1 + self._ports.rng.below(COUNT_MAX) if begins_run or self.position is None else self.position.run

@@ -11,7 +11,7 @@ The node always waits until its hints are delivered. How long it waits for its r
   records are delivered.
 
 Records that may hold half a transaction must stay on the node, so it does not wait for them
-(`replica.registers.withheld`).
+(`replica.consensus.withheld`).
 """
 
 import logging

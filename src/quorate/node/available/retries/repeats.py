@@ -135,10 +135,10 @@ def missing_version_failure(
 
 
 def _must_hold_version(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
-    return needs_version(context) or _may_miss_a_register(node, placement, key, context)
+    return needs_version(context) or _may_miss_a_consensus_write(node, placement, key, context)
 
 
-def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
+def _may_miss_a_consensus_write(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
     """True if the bucket may have been in `conflicts=none` mode since `context` was read, and this node is not a fully
     bootstrapped replica.
 

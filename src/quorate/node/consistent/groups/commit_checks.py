@@ -8,9 +8,9 @@ from quorate.base.keyspace import bucket_of_storage_key
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.proposals import may_have_dropped_completion
-from quorate.replica.registers.tail import Tail
+from quorate.replica.consensus.tail import Tail
+from quorate.values.consensus.next_values import ConsensusValue, Result
 from quorate.values.plain.operations import OUTCOME_FORGOTTEN
-from quorate.values.registers.register_values import RegisterValue, Result
 from quorate.values.requests import Delivery, PutRequest
 from quorate.values.transactions.intents import Blocked
 from quorate.values.versions.contexts import context_of
@@ -38,7 +38,7 @@ def passes_gate(node: NodeContext, puts: dict[bytes, PutRequest]) -> bool:
 
 
 def result_without_running(
-    node: NodeContext, ring_version: int, delivery: Delivery | None, primary: RegisterValue
+    node: NodeContext, ring_version: int, delivery: Delivery | None, primary: ConsensusValue
 ) -> Result | Blocked | None:
     """Return the result of a commit or program that has already run, or cannot run now. None if it must run."""
     if delivery is None:
@@ -51,7 +51,7 @@ def result_without_running(
     return earlier
 
 
-def is_outdated(put: PutRequest, value: RegisterValue) -> bool:
+def is_outdated(put: PutRequest, value: ConsensusValue) -> bool:
     """True if another transaction holds the key, or if it has changed since the transaction of `put` read it."""
     if value.pending is not None and value.pending.intent is not None:
         return True

@@ -39,10 +39,10 @@ from quorate.node.consistent.groups.commit_checks import (
 from quorate.node.consistent.groups.key_writes import KeyWrite, mark_transaction
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.lock_table import LockTable
+from quorate.values.consensus.next_values import Result
 from quorate.values.elements.changes import are_well_formed
 from quorate.values.pages.incremental_write import NeedsSteps
 from quorate.values.pages.layout import is_paged
-from quorate.values.registers.register_values import Result
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import CommitAll, CommitLarge, Validate
 
@@ -143,7 +143,7 @@ class GroupCommit:
         await self._pause(0)
         while not self._leader.has_room:
             await self._pause(_ROOM_POLL_MS)
-        return NEEDS_INTENTS if self._node.storage.registers.frozen else self._refusal() or result
+        return NEEDS_INTENTS if self._node.storage.consensus_keys.frozen else self._refusal() or result
 
     def _has_log_moved(self) -> bool:
         """True if the commit depends on a position in the log, and the log no longer ends there."""

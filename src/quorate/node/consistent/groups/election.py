@@ -19,8 +19,8 @@ from typing import Final
 
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.node.common.context import NodeContext
-from quorate.replica.registers.messages import Accept
-from quorate.replica.registers.tail import Tail, is_same_term
+from quorate.replica.consensus.messages import Accept
+from quorate.replica.consensus.tail import Tail, is_same_term
 
 LEADER_SILENCE_MS: Final = 300.0
 RETAKE_LEAD_AFTER_MS: Final = 5_000.0

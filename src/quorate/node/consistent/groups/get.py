@@ -13,13 +13,13 @@ from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.node.common.context import NodeContext
+from quorate.values.consensus.read_leases import r_without_lease
+from quorate.values.consensus.records import is_being_written
 from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.plain.results import got
-from quorate.values.registers.read_leases import r_without_lease
-from quorate.values.registers.registers import is_being_written
 
 
-class RegisterGet(GetOperation):
+class ConsensusGet(GetOperation):
     """Replies if a majority of the replicas has the same decided value, and otherwise passes the get to the leader."""
 
     def __init__(
@@ -44,7 +44,7 @@ class RegisterGet(GetOperation):
     def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
         storage = self.node.storage
         if (
-            self.key in storage.registers.syncing
+            self.key in storage.consensus_keys.syncing
             or self.node.abstention.covers(self.key)
             or storage.tails.has_key(self.key)
         ):

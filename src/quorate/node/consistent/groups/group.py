@@ -23,10 +23,10 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.publications import GroupPublisher
 from quorate.node.consistent.groups.rounds import Read, Reply, Round, answer_request
 from quorate.node.consistent.lock_table import LockTable
-from quorate.replica.registers.messages import Drained
-from quorate.replica.registers.tail import EntryFate, Tail, ballot_for_entry
-from quorate.values.registers.read_leases import LEASE_MS
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.replica.consensus.messages import Drained
+from quorate.replica.consensus.tail import EntryFate, Tail, ballot_for_entry
+from quorate.values.consensus.read_leases import LEASE_MS
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
 from quorate.values.transactions.intents import Blocked
 
 log: Final = logging.getLogger(__name__)
@@ -313,7 +313,7 @@ class Group:
         if not isinstance(outcome, Blocked):
             answer_request(node, one)
             return
-        register = latest_record(node.storage.registers, self.tail, self.leader, key).register
+        register = latest_record(node.storage.consensus_keys, self.tail, self.leader, key).register
         if register is not None and register.pending is not None and register.pending.intent == outcome.intent:
             self._lock_table.block(key, one)
         else:  # The intent was resolved during the round.

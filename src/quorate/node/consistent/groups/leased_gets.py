@@ -2,7 +2,7 @@
 
 The proof is a round that begins after the get has arrived, as with Raft's *read index*. All gets and writes of one
 iteration of the event loop share that round. With `read_lease=true`, a lease spares it
-(`values.registers.read_leases`).
+(`values.consensus.read_leases`).
 
 A get that needs more, such as a load or the removal of an expired value, goes to the `executor`. So does one that a
 follower has forwarded, because its reply can travel in the `Accept` (`rounds`).
@@ -46,7 +46,7 @@ class LeaderGets:
         clock = node.ports.clock
         began_ms = clock.monotonic_ms()
         try:
-            held = latest_record(node.storage.registers, leader.tail, leader, key)
+            held = latest_record(node.storage.consensus_keys, leader.tail, leader, key)
         except StorageError:
             return False
         if not (leader.is_decided(key, held) and needs_no_write(held)) or groups.executor.must_load(leader, key, held):

@@ -16,7 +16,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.key_places import KeyPlaces, Place
 from quorate.node.consistent.groups.key_writes import KeyWrite, latest_record, needs_no_write
 from quorate.node.consistent.groups.leader import Leader
-from quorate.replica.registers.register_store import Held
+from quorate.replica.consensus.record_store import Held
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.expiry.key_epochs import has_expired
 from quorate.values.intent_types import KeyName
@@ -82,7 +82,7 @@ class KeyOpener:
     def _open_at(self, place: Place) -> OpenKey | None:
         leader = self._leader
         try:
-            held = latest_record(self._node.storage.registers, leader.tail, leader, place.key)
+            held = latest_record(self._node.storage.consensus_keys, leader.tail, leader, place.key)
         except StorageError:
             return None
         return OpenKey(place, held, self._must_load(leader, place.key, held))

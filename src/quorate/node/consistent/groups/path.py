@@ -2,7 +2,7 @@
 
 Any node accepts any request, and a follower relays it to the leader. If the leader is down, silent or refuses, the
 voter that is waiting for its answer takes over. The client's node may then safely resend a write to the new leader
-(`values.registers.completions`).
+(`values.consensus.completions`).
 
 A get needs no leader if a majority stores the same record, and none of them has a later one in its tail.
 At the leader, gets share their rounds (`leased_gets`).
@@ -30,15 +30,15 @@ from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.executor import Job, no_majority_text
-from quorate.node.consistent.groups.get import RegisterGet
+from quorate.node.consistent.groups.get import ConsensusGet
 from quorate.node.consistent.groups.leased_gets import LeaderGets
 from quorate.node.consistent.groups.repeat_policies import GetRepeatPolicy, LeaderChallenge, WriteRepeatPolicy
 from quorate.node.consistent.groups.resends import ResentWrite
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.lock_table import LockTable
+from quorate.values.consensus.completions import ForwardedWrites
 from quorate.values.elements.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.registers.completions import ForwardedWrites
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_ordinary
 
@@ -102,8 +102,8 @@ class GroupPath(Path):
         get.r = max(get.r, get.bucket.r)  # Always ask a majority: fewer replicas could miss the last write.
         super().get(get)
 
-    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> RegisterGet:
-        return RegisterGet(self.node, self._ask_leader, bucket, placement, key, r, timeout_ms)
+    def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> ConsensusGet:
+        return ConsensusGet(self.node, self._ask_leader, bucket, placement, key, r, timeout_ms)
 
     def _coordinate_get(self, get: Get) -> None:
         if not get.request.r and self._leader_gets.serve(get):
@@ -227,7 +227,7 @@ class GroupPath(Path):
             )
 
 
-def change_register_expiry(
+def change_consensus_expiry(
     put: Callable[[PutRequest, PutReply], None],
     request: ExpiryRequest,
     reply: Callable[[ExpiryResult | Failure], None],

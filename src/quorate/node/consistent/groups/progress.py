@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import Final
 
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.replica.registers.messages import Accepted
+from quorate.replica.consensus.messages import Accepted
 
 RESPONSIVE_MS: Final = 250.0
 """For this long after a follower has accepted a message, the leader sends it the replies to its forwarded requests

@@ -26,12 +26,12 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.forward import Forwarder
 from quorate.node.consistent.groups.leader import LARGE_TAIL_BYTES, Leader
 from quorate.node.consistent.groups.rounds import Reply, answer_request
-from quorate.replica.registers.messages import Accept
-from quorate.replica.registers.outbox import Outgoing
-from quorate.replica.registers.tail import Tail, is_same_term
+from quorate.replica.consensus.messages import Accept
+from quorate.replica.consensus.outbox import Outgoing
+from quorate.replica.consensus.tail import Tail, is_same_term
+from quorate.values.consensus.next_values import ConsensusValue, Result
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
 from quorate.values.plain.results import got
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
-from quorate.values.registers.register_values import RegisterValue, Result
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.intents import Blocked
 from quorate.values.transactions.protocol import Publication, Publisher, is_repeatable
@@ -41,7 +41,7 @@ _PUBLICATION_BYTES_MAX: Final = 2 * SCRIPT_DATA_BYTES_MAX
 _RECONNECT_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
 
 
-def is_new(request: PutRequest, value: RegisterValue) -> bool:
+def is_new(request: PutRequest, value: ConsensusValue) -> bool:
     """True unless this put is known to have run before."""
     if request.operation in value.operations:
         return False
@@ -53,7 +53,7 @@ def is_repeated_silently(request: PutRequest) -> bool:
     return bool(request.operation) or not is_repeatable(request.step)
 
 
-def publications_of(request: PutRequest, result: Result | Blocked, value: RegisterValue) -> list[Publication]:
+def publications_of(request: PutRequest, result: Result | Blocked, value: ConsensusValue) -> list[Publication]:
     if not isinstance(result, PutResult) or not result.done:
         return []
     is_gone = bool(request.changes) and not got(value.record, 0, value.now_ms()).found

@@ -1,6 +1,6 @@
 """Resends a forwarded write whose outcome is unknown, for as long as the cluster is merely slow.
 
-Every attempt has the same sequence number, so the leader applies the write once (`values.registers.completions`).
+Every attempt has the same sequence number, so the leader applies the write once (`values.consensus.completions`).
 
 If a resend is refused, say with WRONGTYPE, an earlier attempt may still take effect. So an *inquiry* follows: a write
 with the same number and a condition that never holds. It gets that attempt's reply, or else stops it for good.
@@ -51,11 +51,11 @@ class ResentWrite:
             self._refusal = result
             self._request = replace(refused_put(request.bucket, request.key), delivery=request.delivery)
             may_pass = True
-        is_register = node.view.bucket(self._request.bucket).uses_consensus
+        is_consensus_key = node.view.bucket(self._request.bucket).uses_consensus
         # Back off: with the usual limit, a slow leader would spend its time on attempts that are already abandoned.
         waited_ms = max(int(self._limit.waited_ms()), node.ports.options.request_timeout_ms)
         attempt_ms = max(RECHECK_MS, min(3 * waited_ms, COMMAND_WAIT_MS_MAX - waited_ms))
-        if may_pass and is_register and self._limit.extend(node.pressure, RECHECK_MS + attempt_ms):
+        if may_pass and is_consensus_key and self._limit.extend(node.pressure, RECHECK_MS + attempt_ms):
             node.ports.scheduler.call_later(RECHECK_MS, self._resend)
         else:
             self._reply(self._unknown)

@@ -21,10 +21,10 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.forward import Forwarder
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.progress import Progress, State
-from quorate.replica.registers.messages import REPLIES_MAX, LeaderSynced
-from quorate.replica.registers.tail import Tail
-from quorate.values.registers.read_leases import ReadLease
-from quorate.values.registers.register_types import Ballot
+from quorate.replica.consensus.messages import REPLIES_MAX, LeaderSynced
+from quorate.replica.consensus.tail import Tail
+from quorate.values.consensus.read_leases import ReadLease
+from quorate.values.consensus.record_types import Ballot
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_repeatable
 

@@ -25,7 +25,7 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.node.consistent.lock_table import LockTable
-from quorate.replica.registers.messages import (
+from quorate.replica.consensus.messages import (
     Accept,
     Accepted,
     Drained,
@@ -36,10 +36,10 @@ from quorate.replica.registers.messages import (
     Prepare,
     Promise,
 )
-from quorate.replica.registers.record_edits import restore_records
-from quorate.replica.registers.register_store import Held
-from quorate.replica.registers.tail import Tail
-from quorate.values.registers.register_types import NO_BALLOT
+from quorate.replica.consensus.record_edits import restore_records
+from quorate.replica.consensus.record_store import Held
+from quorate.replica.consensus.tail import Tail
+from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.requests import PutRequest
 
 CHECK_INTERVAL_MS: Final = 50.0
@@ -211,8 +211,10 @@ class Groups:
 
     def latest(self, placement: Placement, key: bytes) -> Held:
         """This voter's latest record of a key, which may be outdated or undecided. Raises `StorageError`."""
-        registers, group = self._node.storage.registers, self.groups.get(self.voters_of(placement))
-        return registers.held(key) if group is None else latest_record(registers, group.tail, group.leader, key)
+        consensus_keys, group = self._node.storage.consensus_keys, self.groups.get(self.voters_of(placement))
+        return (
+            consensus_keys.held(key) if group is None else latest_record(consensus_keys, group.tail, group.leader, key)
+        )
 
     def leader_of(self, placement: Placement) -> int:
         """The replica that probably runs the writes of a partition; 0 if none is usable."""

@@ -21,11 +21,11 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.net.waits import concurrently
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.messages import BulkRead, BulkReadReply, StoredCopy
+from quorate.values.consensus.records import is_being_written
 from quorate.values.expiry.key_epochs import has_expired
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.results import got
-from quorate.values.registers.registers import is_being_written
 
 _REPLY_BYTES_MAX: Final = 1 * MIB
 _TIMEOUT_MS: Final = 250
@@ -121,7 +121,7 @@ class BulkReads:
 
     def _stored_copy(self, key: bytes) -> StoredCopy:
         storage = self._node.storage
-        is_undecided = key in storage.registers.syncing or storage.tails.has_key(key)
+        is_undecided = key in storage.consensus_keys.syncing or storage.tails.has_key(key)
         is_undecided = is_undecided or storage.tails.grants.may_serve_replaced_keys()
         if is_undecided or self._node.abstention.covers(key) or self._node.parts.bootstrap.may_lack_writes(key):
             return None

@@ -40,9 +40,9 @@ from quorate.node.consistent.transactions.steps import (
     send_to_all,
 )
 from quorate.node.consistent.watches import Watches
+from quorate.values.consensus.completions import ForwardedWrites
 from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
 from quorate.values.intent_types import CommitRecord, Intent, KeyName
-from quorate.values.registers.completions import ForwardedWrites
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import (
     Abort,

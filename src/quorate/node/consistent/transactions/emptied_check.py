@@ -23,7 +23,7 @@ from quorate.interface.partial_transactions import LostDisks, may_have_lost_writ
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.trace_survey import RepliesByMember, ask_for_traces
-from quorate.replica.registers.emptied_note import UNKNOWN_VERSION
+from quorate.replica.consensus.emptied_note import UNKNOWN_VERSION
 from quorate.values.transactions.traces import Traces
 
 log = logging.getLogger(__name__)
@@ -38,7 +38,7 @@ class EmptiedCheck(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._emptied_note = node.storage.emptied
-        self._traced_buckets = node.storage.registers.traced
+        self._traced_buckets = node.storage.consensus_keys.traced
         self._traces_by_member: dict[int, Traces | None] = {}
         """Member → its last answer on its current connection; None if it did not answer in time."""
         self._requests_in_flight: dict[int, object] = {}

@@ -25,11 +25,18 @@ from quorate.node.consistent.transactions.messages import SnapshotRead, Snapshot
 from quorate.node.consistent.transactions.snapshot_pins import SnapshotPins
 from quorate.storage.envelope import unpack
 from quorate.values.collections.merge import synced
+from quorate.values.consensus.records import (
+    Merge,
+    decode_peer_consensus_record,
+    is_majority,
+    latest,
+    pending_in,
+    pending_of,
+)
 from quorate.values.intent_types import Intent
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import PageSet, id_of, page_key, rows_in
 from quorate.values.plain.results import got
-from quorate.values.registers.registers import Merge, decode_peer_register, is_majority, latest, pending_in, pending_of
 from quorate.values.transactions.intents import has_commit_record, if_committed
 
 _READ_TIMEOUT_MS: Final = 5_000
@@ -246,4 +253,4 @@ class SnapshotReader:
 
 
 def _latest_record(bodies: list[bytes], merge: Merge) -> Record | None:
-    return latest(list(map(decode_peer_register, dict.fromkeys(bodies))), merge) if bodies else None
+    return latest(list(map(decode_peer_consensus_record, dict.fromkeys(bodies))), merge) if bodies else None

@@ -34,7 +34,7 @@ from quorate.node.consistent.transactions.messages import SnapshotStep
 from quorate.node.consistent.transactions.snapshot_pins import SnapshotPins
 from quorate.node.consistent.transactions.snapshot_reader import SnapshotReader
 from quorate.node.consistent.transactions.trace_survey import ask_for_traces
-from quorate.values.registers.registers import is_majority
+from quorate.values.consensus.records import is_majority
 
 _STAGE_TIMEOUT_MS: Final = BACKUP_DRAIN_MS_MAX + 500
 _RENEW_INTERVAL_MS: Final = SNAPSHOT_LEASE_MS / 6
@@ -104,8 +104,8 @@ class SnapshotService:
             return True
         others = list(filter(node.peers.usable, view.other_numbers))
         replies = await ask_for_traces(node.peers, others)
-        stored, registers = view.bucket_epochs.live(bucket), node.storage.registers
-        notes = [registers.traced.traces(), *[reply.traces for reply in replies.values()]]
+        stored, consensus_keys = view.bucket_epochs.live(bucket), node.storage.consensus_keys
+        notes = [consensus_keys.traced.traces(), *[reply.traces for reply in replies.values()]]
         if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
             return True
         whole = [member for member, reply in replies.items() if not reply.unfilled]

@@ -10,10 +10,10 @@ from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.dynamo.requests import GetResult
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.service import Groups
+from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.expiry.key_epochs import has_expired
 from quorate.values.intent_types import KeyName
 from quorate.values.plain.results import got
-from quorate.values.registers.register_types import NO_BALLOT
 
 
 def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetResult | None:
@@ -21,7 +21,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
 
     `name` is (bucket, key), and the bucket's name includes its epoch (`metadata.bucket_epochs`).
     """
-    view, registers = node.view, node.storage.registers
+    view, consensus_keys = node.view, node.storage.consensus_keys
     bucket = view.bucket(name[0])
     partition, placement = node.place(bucket, *name)
     if not (view.serves and bucket.uses_consensus and placement.coordinates) or node.read_only_mode.reason:
@@ -29,7 +29,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
     key = storage_key(partition, *name)
     if bucket.is_limited:
         node.key_uses.note(key)
-    if key in registers.syncing or node.abstention.covers(key) or view.is_loading(name[0]):
+    if key in consensus_keys.syncing or node.abstention.covers(key) or view.is_loading(name[0]):
         return None
     if node.storage.cold_reads.is_on and node.storage.cold_reads.would_park(key, False):
         return None

@@ -71,9 +71,9 @@ class TraceSurvey(Component):
         self._ports.transport.send(member, self._build_reply(message.id))
 
     def _build_reply(self, id: int) -> TracesReply:
-        registers, emptied = self._storage.registers, self._storage.emptied
+        consensus_keys, emptied = self._storage.consensus_keys, self._storage.emptied
         # A node that has lost its Paxos votes also counts as lacking writes: it must bootstrap again
         # (`node.consistent.votes`).
         unfilled = bool(self._bootstrap.partitions) or self._node.abstention.covers(storage_key(0, DEFAULTS, b""))
-        traces = replace(registers.traced.traces(), emptied=emptied.version)
+        traces = replace(consensus_keys.traced.traces(), emptied=emptied.version)
         return TracesReply(id, traces, unfilled or bool(emptied.notice))

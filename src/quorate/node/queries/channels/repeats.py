@@ -5,7 +5,7 @@ from typing import Final
 
 from quorate.base.ports import Clock
 from quorate.interface.notifications.messages import Stamp
-from quorate.values.registers.register_types import Ballot
+from quorate.values.consensus.record_types import Ballot
 
 _GROUPS_MAX: Final = 16_384
 

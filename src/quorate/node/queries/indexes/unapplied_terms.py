@@ -1,6 +1,6 @@
 """Decides which writes in a replica group's log an index query must wait for.
 
-Index entries are derived from storage, so they lack the writes that are only in the log (`replica.registers.tail`). A
+Index entries are derived from storage, so they lack the writes that are only in the log (`replica.consensus.tail`). A
 query waits for such a write only if it adds an entry to a range that was asked for. A write that removes an entry needs
 no wait, because the query reads each key that it finds.
 """
@@ -19,12 +19,12 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.interface.index_queries import OVERSIZED_RANGE
 from quorate.metadata.view import NodeView
 from quorate.node.queries.indexes.messages import IndexAsk
-from quorate.replica.registers.tail_store import RecordFilter
+from quorate.replica.consensus.tail_store import RecordFilter
+from quorate.values.consensus.records import pending_in
 from quorate.values.indexes.declarations import Index
 from quorate.values.indexes.terms import possible_terms
 from quorate.values.pages.layout import may_be_paged
 from quorate.values.pages.page_set import PageSet
-from quorate.values.registers.registers import pending_in
 
 _DECODED_BYTES_MAX: Final = MIB
 """How much one query decodes. It waits for the records beyond that, whatever their terms are."""

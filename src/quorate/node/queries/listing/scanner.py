@@ -36,13 +36,13 @@ from quorate.node.queries.listing.messages import (
     ScanReply,
 )
 from quorate.replica.bucket_ranges import records_of_buckets
-from quorate.replica.registers.tail_store import RecordFilter
+from quorate.replica.consensus.tail_store import RecordFilter
 from quorate.replica.retries.deduplication import attempts_in_doubt
 from quorate.replica.sizes.meter import NEVER, Meter, first_sibling_ms
 from quorate.storage.envelope import unpack
 from quorate.storage.scans import ScanQueue, ScanSlice
+from quorate.values.consensus.records import is_being_written
 from quorate.values.expiry.key_epochs import has_live_value
-from quorate.values.registers.registers import is_being_written
 from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.contexts import context_of
 
@@ -203,20 +203,20 @@ class Scanner:
                 dead = ScannedKey(_listed_name(bucket, stored_key), UNKNOWN_DIGEST, False)
                 continue
             found, dead_ms = self._entry_for_record(bucket, stored_key, stored, now_ms, horizon_ms)
-            is_register = view.has_registers and view.bucket_of(stored_key).uses_consensus
-            if is_register and not self._counts_as_vote(stored_key):
+            is_consensus_key = view.has_registers and view.bucket_of(stored_key).uses_consensus
+            if is_consensus_key and not self._counts_as_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
             elif awaits_sync(self._node.parts, stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, True)  # A power cut may undo the write, so a get decides.
-            elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
+            elif dead_ms and not (is_consensus_key and view.bucket_of(stored_key).placements[partition].sides):
                 # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
                 # which asks a majority of both the old and the new replicas.
                 if bucket == ALL_BUCKETS:
                     skipping_scan.enter_bucket(bucket_of_storage_key(stored_key), view.bucket_of(stored_key).scheme)
-                last = skipping_scan.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
+                last = skipping_scan.leave_out(stored_key, found.digest if is_consensus_key else 0, dead_ms)
                 dead = found if last == stored_key else ScannedKey(_listed_name(bucket, last), UNKNOWN_DIGEST, False)
                 continue
-            dead = None if found.live or is_register else found
+            dead = None if found.live or is_consensus_key else found
             if dead is None:
                 keys.append(found)
                 budget.keys -= found.live
@@ -233,7 +233,7 @@ class Scanner:
 
     def _counts_as_vote(self, key: bytes) -> bool:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
-        return key not in self._storage.registers.syncing and not self._node.abstention.covers(key)
+        return key not in self._storage.consensus_keys.syncing and not self._node.abstention.covers(key)
 
     def _entry_for_record(
         self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int, horizon_ms: int

@@ -18,8 +18,8 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.replica.registers.messages import Entry
-from quorate.replica.registers.tail import Tail
+from quorate.replica.consensus.messages import Entry
+from quorate.replica.consensus.tail import Tail
 from quorate.replica.sizes.meter import earliest_expiry_ms
 from quorate.storage.envelope import unpack
 from quorate.values.expiry.expired_records import expires_at_ms
@@ -58,7 +58,7 @@ class ReplacedExpiries(Component):
         self._next_entries[tail.voters] = entry.ballot.step + 1
         for key, body in entry.records.items():
             with suppress(StorageError, msgspec.DecodeError):
-                self._compare(key, tail.recent.get(key) or self._storage.registers.stored(key).body, body)
+                self._compare(key, tail.recent.get(key) or self._storage.consensus_keys.stored(key).body, body)
 
     def before_store(self, key: bytes, replaced: bytes, stored: bytes) -> None:
         """Examine a write in an always-writable bucket."""

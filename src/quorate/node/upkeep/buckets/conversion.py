@@ -56,6 +56,7 @@ from quorate.replica.streamer import (
 )
 from quorate.replica.tombstones.messages import HoldsReply
 from quorate.values.collections.puts import without_older
+from quorate.values.consensus.records import pending_in
 from quorate.values.conversion_rules import (
     converted_record,
     revived_members_before,
@@ -66,7 +67,6 @@ from quorate.values.conversion_rules import (
 from quorate.values.intent_types import Pending
 from quorate.values.pages.layout import may_be_paged, roots_of
 from quorate.values.pages.selections import LongSelection
-from quorate.values.registers.registers import pending_in
 
 RETRY_MS: Final = 100.0
 TASK_NAME: Final = "bucket-conversion"

@@ -33,7 +33,7 @@ from quorate.replica.range_sizes import has_more_records
 from quorate.replica.streamer import CHUNK_BUCKETS, Chunk, Copy, RangeStreamer, partition_range, range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import HEADER_BYTES
-from quorate.values.registers.registers import may_have_pending, pending_in
+from quorate.values.consensus.records import may_have_pending, pending_in
 
 TASK_NAME: Final = "deleted-buckets"
 RANGE_DELETION_FACTOR: Final = 8
@@ -212,7 +212,7 @@ class DroppedBuckets(Component):
         complete = True
         if self._view.bucket_epochs.changed <= self._finished_version:
             # A whole pass has finished. Any record that has arrived since with a transaction is listed as open.
-            late = [key for key in self._storage.registers.open if key.startswith(prefix)]
+            late = [key for key in self._storage.consensus_keys.open if key.startswith(prefix)]
             async for chunk in self._streamer.read_keys(late):
                 complete &= await self._finish_transactions_in(chunk)
             return complete
@@ -231,7 +231,7 @@ class DroppedBuckets(Component):
     def _remove(self, key: bytes) -> None:
         """Remove the record of `key`, even if it is damaged."""
         storage = self._storage
-        storage.registers.open.pop(key, None)
+        storage.consensus_keys.open.pop(key, None)
         try:
             stored = storage.records.read(key)
         except DamagedRecord:

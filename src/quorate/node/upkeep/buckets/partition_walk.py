@@ -14,7 +14,7 @@ from quorate.replica.streamer import (
     Rows,
 )
 from quorate.storage.envelope import unpack
-from quorate.values.registers.registers import may_have_pending
+from quorate.values.consensus.records import may_have_pending
 
 
 class PartitionWalk(Component):

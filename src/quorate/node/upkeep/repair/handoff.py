@@ -8,7 +8,7 @@ from quorate.dynamo.store.hint import Hint, split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.common.context import NodeContext
 from quorate.node.common.regions.messages import FarWrite
-from quorate.values.registers.registers import trace_in
+from quorate.values.consensus.records import trace_in
 
 
 class NodeHandoff(Handoff):
@@ -46,10 +46,10 @@ class NodeHandoff(Handoff):
 
     def _withholds(self, key: bytes, hint: Hint) -> bool:
         """True if `key` must not be sent to other nodes, because it may hold only part of a transaction
-        (`replica.registers.withheld`)."""
+        (`replica.consensus.withheld`)."""
         storage = self._node.storage
         if storage.withheld.given_up and (trace := trace_in(hint.body)):
-            storage.registers.traced.note(key, trace)
+            storage.consensus_keys.traced.note(key, trace)
         return storage.withheld.holds(key)
 
     def _targets(self, delivery: Delivery, key: bytes) -> list[int]:

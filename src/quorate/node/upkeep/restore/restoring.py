@@ -50,12 +50,12 @@ from quorate.node.upkeep.buckets.conversion import without_revived
 from quorate.node.upkeep.restore.block_writes import BlockWrites
 from quorate.replica.streamer import RangeStreamer, range_of
 from quorate.replica.tombstones.stamps import time_of
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import decode_consensus_record, encode_consensus_record, trace_in
 from quorate.values.conversion_rules import converted_record, revives_elements
 from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.pages.layout import is_paged, paged_bytes
 from quorate.values.pages.page_set import is_page
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import decode_register, encode_register, trace_in
 from quorate.values.versions.algebra import resolve_last_write_wins
 
 WRITE_TIMEOUT_MS: Final = 5_000
@@ -409,7 +409,7 @@ class RestoreService(Component):
 
 def _decode_if_readable(body: bytes) -> Record | None:
     try:
-        return decode_register(body) if body else None
+        return decode_consensus_record(body) if body else None
     except msgspec.DecodeError:
         return None  # Treat an undecodable copy as absent. The next write to the key replaces it.
 
@@ -439,7 +439,7 @@ class _RestoredWrite:
         name, key, body = restored
         record = decode_record(body)
         trace = trace_in(body)
-        if body[0] != _PLAIN_RECORD_FIRST_BYTE and (decode_register(body).ballot != NO_BALLOT or trace):
+        if body[0] != _PLAIN_RECORD_FIRST_BYTE and (decode_consensus_record(body).ballot != NO_BALLOT or trace):
             # Strip the Paxos ballot, which means nothing outside the cluster that issued it.
             body = encode_record(record)
         self.bucket: BucketView = view.bucket(name)
@@ -453,7 +453,7 @@ class _RestoredWrite:
             self.reviving_record = kept if revives_elements(kept, now_ms) else None
             body = encode_record(self._resolve_siblings(kept))
         elif trace and self.bucket.uses_consensus:
-            body = encode_register(record, NO_BALLOT, trace=trace)
+            body = encode_consensus_record(record, NO_BALLOT, trace=trace)
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
         self.placement: Placement = self.bucket.placements[partition]
         self.key = storage_key(partition, name, key)

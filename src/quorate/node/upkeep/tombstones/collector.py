@@ -52,7 +52,7 @@ from quorate.node.upkeep.tombstones.waiting_proofs import (
 from quorate.replica.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.record_cache import Stored
-from quorate.values.registers.registers import pending_in
+from quorate.values.consensus.records import pending_in
 
 _ROOM_POLL_MS = 1_000.0
 """How often a sweep checks again whether another batch may begin."""
@@ -414,7 +414,9 @@ class TombstoneCollector(Component):
         self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
         if left is not None:
             storage.records.replace_collected(key, stored[0], encode_record(left), no_waiter, None)
-        elif (storage.registers if bucket.uses_consensus else storage.records).remove(key, stored[0], no_waiter, None):
+        elif (storage.consensus_keys if bucket.uses_consensus else storage.records).remove(
+            key, stored[0], no_waiter, None
+        ):
             self._ports.count("records_collected")
         return True
 

@@ -48,9 +48,9 @@ from quorate.node.upkeep.tombstones.rules import may_be_collected
 from quorate.replica.streamer import Copy, RangeStreamer, range_of
 from quorate.replica.tombstones.stamps import FOUNDER_NUMBER, NO_STAMPS, Stamps
 from quorate.storage.commit_queue import no_waiter
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
+from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
-from quorate.values.registers.registers import decode_register
 
 log = logging.getLogger(__name__)
 
@@ -257,7 +257,7 @@ class MissedCollections(Component):
         ):
             return True
         try:
-            if self._missed_flags and self._has_old_ballot(key, decode_register(body).ballot):
+            if self._missed_flags and self._has_old_ballot(key, decode_consensus_record(body).ballot):
                 return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:

@@ -30,8 +30,8 @@ from quorate.replica.bucket_ranges import bucket_prefix
 from quorate.replica.streamer import Chunk, Copy, RangeStreamer, partition_range
 from quorate.replica.tombstones.messages import HoldsTreesAsk
 from quorate.storage.commit_queue import no_waiter
-from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import decode_register
+from quorate.values.consensus.record_types import NO_BALLOT
+from quorate.values.consensus.records import decode_consensus_record
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +53,7 @@ class Strays(Component):
         """The number of partitions that held strays when the last round of handing over began."""
         self._only_withheld_partitions: set[int] = set()
         """On a node that was removed by force: the partitions with nothing left to hand over. Their remaining records
-        may hold part of a transaction, and must stay here (`replica.registers.withheld`)."""
+        may hold part of a transaction, and must stay here (`replica.consensus.withheld`)."""
         self._partitions_with_strays: set[int] = set()
         """The partitions in which the current scan has found strays."""
         self._stray_task = node.ports.tasks.add(
@@ -197,7 +197,7 @@ class Strays(Component):
 
     def _expects_withheld(self) -> bool:
         """True if this node was removed by force and still has hints. A hint that may hold part of a transaction is not
-        sent, but becomes a local record, so more strays may appear (`replica.registers.withheld`)."""
+        sent, but becomes a local record, so more strays may appear (`replica.consensus.withheld`)."""
         return self._storage.withheld.given_up and bool(self._storage.hints.backlog_by_replica)
 
     def _has_enough_holders(self, count: int, replicas: tuple[int, ...]) -> bool:
@@ -271,6 +271,6 @@ class Strays(Component):
 
 def _has_ballot(body: bytes) -> bool:
     try:
-        return decode_register(body).ballot != NO_BALLOT
+        return decode_consensus_record(body).ballot != NO_BALLOT
     except msgspec.DecodeError:
         return False

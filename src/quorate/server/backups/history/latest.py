@@ -8,8 +8,8 @@ from typing import NamedTuple
 from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
 from quorate.interface.backups.history import SEGMENT_S, Interval, utc_text
+from quorate.replica.consensus.tail_store import PREFIX as TAIL_PREFIX
 from quorate.replica.history.net_changes import Step
-from quorate.replica.registers.tail_store import PREFIX as TAIL_PREFIX
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.moments import Catalog
 from quorate.server.backups.history.segment_reader import SegmentReader

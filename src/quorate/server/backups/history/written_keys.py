@@ -9,8 +9,8 @@ from quorate.replica.history.roll_forward import records_in
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.moments import Catalog
 from quorate.server.backups.history.segment_reader import SegmentReader
+from quorate.values.consensus.records import pending_in
 from quorate.values.intent_types import KeyName
-from quorate.values.registers.registers import pending_in
 
 
 def written_keys(

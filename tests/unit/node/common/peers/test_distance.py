@@ -24,7 +24,7 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import Admin
 from quorate.net.requests import TICK_MS
-from quorate.replica.registers.messages import Accept
+from quorate.replica.consensus.messages import Accept
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.project.sampling import examples

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.replica.registers.messages import Accept, Accepted, Hurry, LoadAsk
+from quorate.replica.consensus.messages import Accept, Accepted, Hurry, LoadAsk
 from tests.support.scenarios.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, leaders_of
 

@@ -17,8 +17,8 @@ from quorate.base.read_only import Cause
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.membership import Join, Leave
-from quorate.replica.registers.messages import Accept, Accepted, LoadAsk, Prepare, Promise
-from quorate.values.registers.read_leases import GRANT_MS
+from quorate.replica.consensus.messages import Accept, Accepted, LoadAsk, Prepare, Promise
+from quorate.values.consensus.read_leases import GRANT_MS
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import Interceptor
 from tests.support.clusters.transaction_cluster import TRANSFER
@@ -277,7 +277,7 @@ def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(
 
     cluster = group_cluster()
     cluster.kill(3)
-    monkeypatch.setattr(cluster.nodes[1].storage.registers, "apply", fail)
+    monkeypatch.setattr(cluster.nodes[1].storage.consensus_keys, "apply", fail)
     assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
     cluster.world.run(1_000)
     cluster.kill(2)

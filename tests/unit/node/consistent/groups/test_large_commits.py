@@ -6,9 +6,9 @@ from quorate.base.limits import ONE_ROUND_KEYS_MAX
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.waits import pause
 from quorate.node.consistent.groups import commits, key_writes
-from quorate.replica.registers.messages import Accept
-from quorate.replica.registers.tail import LARGE_ENTRY_KEYS
-from quorate.values.registers.registers import decode_register
+from quorate.replica.consensus.messages import Accept
+from quorate.replica.consensus.tail import LARGE_ENTRY_KEYS
+from quorate.values.consensus.records import decode_consensus_record
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 pytestmark = [pytest.mark.extended, pytest.mark.sources]
@@ -58,7 +58,7 @@ def test_a_large_script_writes_all_its_records_in_one_entry():
     assert start_script(cluster).reply() == b"OK"
     (entry,) = {one.ballot: one for *_, sent in cluster.sent if type(sent) is Accept for one in sent.entries}.values()
     assert len(entry.records) == COUNT + 2
-    assert {decode_register(body).ballot for body in entry.records.values()} == {entry.ballot}
+    assert {decode_consensus_record(body).ballot for body in entry.records.values()} == {entry.ballot}
     assert counters(cluster) == [1] * COUNT
     assert 990 < cluster.client(3).call("TTL", "b:note") <= 1_000
 
@@ -129,8 +129,8 @@ def test_voters_apply_a_large_entry_in_steps_and_listings_wait_for_it():
         def __contains__(self, key):
             return True
 
-    cluster.nodes[3].storage.registers.watched = AllKeys()
-    cluster.nodes[3].storage.registers.on_watched.append(note_stored)
+    cluster.nodes[3].storage.consensus_keys.watched = AllKeys()
+    cluster.nodes[3].storage.consensus_keys.on_watched.append(note_stored)
     cluster.client(1).call("EVAL", "for n = 1, ARGV[1] do redis.call('SET', 'many:' .. n, n) end", 1, "many:1", count)
     assert len(cluster.client(3).call("KEYS", "many:*")) == count
     cluster.run_until(lambda: not any(node.storage.tails.busy for node in cluster.nodes.values()))

@@ -11,7 +11,7 @@ from quorate.node.consistent.groups import programs
 from quorate.node.consistent.groups.programs import GroupKeys
 from quorate.values.collections.edited_pages import StoredPages
 from quorate.values.collections.open_value import OpenValue
-from quorate.values.registers.register_values import RegisterValue
+from quorate.values.consensus.next_values import ConsensusValue
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER
 from tests.unit.node.consistent.groups.group_cluster import group_cluster
 
@@ -68,7 +68,7 @@ def test_random_pipelines_get_the_same_replies_as_single_commands(seed, monkeypa
     monkeypatch.setattr(OpenValue, "record", lambda self, *event: written.append(self.changes) or record(self, *event))
     collected = run_random_pipelines(seed)
     assert max(map(len, written)) > 10
-    monkeypatch.setattr(RegisterValue, "opened", lambda self: None)
+    monkeypatch.setattr(ConsensusValue, "opened", lambda self: None)
     assert collected == run_random_pipelines(seed)
 
 

@@ -5,7 +5,7 @@ from hiredis import ReplyError
 
 from quorate.base.failure import Failure
 from quorate.interface.membership import Join
-from quorate.replica.registers.messages import Accept, GroupMessage
+from quorate.replica.consensus.messages import Accept, GroupMessage
 from tests.support.scenarios.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, read_both_keys
 

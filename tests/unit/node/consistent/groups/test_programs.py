@@ -9,7 +9,7 @@ from hiredis import ReplyError
 from quorate.api.resp.call import Call
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.messages import AwaitWaiters, KeyChanged
-from quorate.replica.registers.messages import Accept, Accepted, Prepare
+from quorate.replica.consensus.messages import Accept, Accepted, Prepare
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.transaction_cluster import TRANSFER, rounds
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER

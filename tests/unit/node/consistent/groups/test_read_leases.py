@@ -8,8 +8,8 @@ from quorate.base.admission.limit import CLIENT, FORMER_LEADER, PEER, Limit
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.requests import GetRequest
-from quorate.replica.registers.messages import Accept, GroupMessage
-from quorate.values.registers.read_leases import GRANT_MS, LEASE_MS, r_without_lease
+from quorate.replica.consensus.messages import Accept, GroupMessage
+from quorate.values.consensus.read_leases import GRANT_MS, LEASE_MS, r_without_lease
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.unit.node.consistent.groups.group_cluster import GROUP, leaders_of
 

@@ -4,12 +4,12 @@ lists operation ids."""
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.limits import REGISTER_OPERATIONS_MAX
+from quorate.base.limits import CONSENSUS_OPERATIONS_MAX
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 
-WRITES = 3 * REGISTER_OPERATIONS_MAX
+WRITES = 3 * CONSENSUS_OPERATIONS_MAX
 KEY = b"k"
 
 

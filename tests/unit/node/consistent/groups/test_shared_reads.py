@@ -5,7 +5,7 @@ from typing import Any
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.replica.registers.messages import Accept, Accepted
+from quorate.replica.consensus.messages import Accept, Accepted
 from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster, no_messages
 

@@ -5,7 +5,7 @@ import pytest
 from quorate.base.errors import StorageError
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import PutResult
-from quorate.replica.registers.messages import Accepted, LeaderSynced
+from quorate.replica.consensus.messages import Accepted, LeaderSynced
 from quorate.values.requests import PutRequest
 from tests.support.scenarios.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster

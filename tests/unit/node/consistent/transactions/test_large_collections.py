@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from quorate.data.workspaces.element_list import ELEMENTS_MIN
-from quorate.values.registers.register_values import RegisterValue
+from quorate.values.consensus.next_values import ConsensusValue
 from tests.support.clusters.transaction_cluster import TransactionCluster
 
 COMMANDS_BY_TYPE = {
@@ -54,11 +54,11 @@ def test_a_stopped_script_leaves_a_large_collection_unchanged(monkeypatch: pytes
 def test_the_work_of_a_command_does_not_grow_with_the_collection(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
 
-    def counted(next_event: Any, clock: Any, key: bytes, record: Any, *others: Any) -> RegisterValue:
+    def counted(next_event: Any, clock: Any, key: bytes, record: Any, *others: Any) -> ConsensusValue:
         sizes.append(0 if record is None else len(record.elements))
-        return RegisterValue(next_event, clock, key, record, *others)
+        return ConsensusValue(next_event, clock, key, record, *others)
 
-    monkeypatch.setattr("quorate.data.workspaces.workspace.RegisterValue", counted)
+    monkeypatch.setattr("quorate.data.workspaces.workspace.ConsensusValue", counted)
     cluster = TransactionCluster()
     cluster.run_here(1)
     cluster.client(1).multi([pattern.format(at).split() for at in range(10 * ELEMENTS_MIN)])

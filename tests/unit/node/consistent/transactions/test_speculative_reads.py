@@ -8,9 +8,9 @@ import pytest
 from quorate.dynamo.quorum.messages import Read
 from quorate.dynamo.versions.record_types import Context
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
-from quorate.replica.registers.messages import Accept, Prepare
-from quorate.values.registers.register_values import RegisterValue
-from quorate.values.registers.registers import decode_register
+from quorate.replica.consensus.messages import Accept, Prepare
+from quorate.values.consensus.next_values import ConsensusValue
+from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Check
 from quorate.values.transactions import intents
@@ -67,7 +67,9 @@ def test_only_a_transaction_that_pops_stores_a_completion_record(command: str) -
     cluster.sent.clear()
     client.multi([*TRANSFER, (command, "b:jobs")])
     cluster.world.run(100)
-    records = [decode_register(body) for entry in appended_log_entries(cluster) for body in entry.records.values()]
+    records = [
+        decode_consensus_record(body) for entry in appended_log_entries(cluster) for body in entry.records.values()
+    ]
     committed = [record for record in records if record.pending is not None and record.pending.commit_records]
     results = [one for record in committed for sender in record.senders for one in sender.results if one.attempt]
     assert committed and bool(results) == (command == "LPOP")
@@ -109,8 +111,8 @@ def test_a_transaction_never_returns_an_outdated_local_copy(
 
 @pytest.mark.parametrize(("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)])
 def test_a_failed_version_check_rules_out_a_later_match(expected: dict[int, int], is_written: bool) -> None:
-    def value_of(base: Any, actor: int) -> RegisterValue:
-        return RegisterValue(lambda record: (actor, context_of(record).time + 1), FakeClock(), b"\0\0\1bx", base, 0)
+    def value_of(base: Any, actor: int) -> ConsensusValue:
+        return ConsensusValue(lambda record: (actor, context_of(record).time + 1), FakeClock(), b"\0\0\1bx", base, 0)
 
     before = value_of(None, 7)
     for _ in range(2):

@@ -15,7 +15,7 @@ from quorate.node.queries.listing import dead_runs, scanner
 from quorate.node.queries.listing.dead_runs import DeadRuns, SkippingScan
 from quorate.node.queries.listing.listing import DELETE_SETTLED_MS
 from quorate.node.queries.listing.messages import Scan
-from quorate.replica.registers.messages import Accept
+from quorate.replica.consensus.messages import Accept
 from tests.support.clusters.small_cluster import SmallCluster, messages_to, no_messages
 
 pytestmark = pytest.mark.sources

@@ -5,7 +5,7 @@ import pytest
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import KeysPage, KeysRequest
-from quorate.replica.registers.messages import Accept
+from quorate.replica.consensus.messages import Accept
 from quorate.values.requests import PutRequest
 from tests.support.clusters.register_cluster import register_cluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_to, no_messages

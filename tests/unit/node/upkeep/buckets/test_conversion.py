@@ -82,7 +82,7 @@ def test_a_backup_merges_a_hint_with_an_unconverted_record() -> None:
     hints = cluster.nodes[fallbacks[0]].storage.hints
     bodies = [body for body in cluster.bodies(b"k") if body]
     bodies += [unpack_hint(*pair).body for member in hints.backlog_by_replica for pair in hints.page(member, b"", 9)]
-    [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_register=lambda key: False)
+    [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_consensus_key=lambda key: False)
     target = converted_cluster()
     assert isinstance(target.call(lambda reply: target.nodes[1].admin.restore([(b"b", b"k", body)], reply)), Admin)
     assert last_value(target, 2, b"k") == b"101"

@@ -8,10 +8,10 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.store.bootstrap import REPLICA_WAIT_MS, Bootstrap
 from quorate.metadata.current_ring import CurrentRing
-from quorate.replica.registers.emptied_note import EmptiedNote
-from quorate.replica.registers.tail import Tail
-from quorate.replica.registers.tail_store import TailStore
-from quorate.replica.registers.withheld import WithheldRecords
+from quorate.replica.consensus.emptied_note import EmptiedNote
+from quorate.replica.consensus.tail import Tail
+from quorate.replica.consensus.tail_store import TailStore
+from quorate.replica.consensus.withheld import WithheldRecords
 from quorate.storage.documents import load_number
 
 FORGOTTEN_KEY: Final = b"forgotten register votes"

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure, error_code
 from quorate.base.keyspace import key_hash
-from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.limits import CONSENSUS_OPERATIONS_MAX, ENDED_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import GetRequest, GetResult, Outcome, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
@@ -29,6 +29,9 @@ from quorate.dynamo.versions.record import TOMBSTONE, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.values.collections.open_value import NextEvent, NextVersion, OpenValue, open_value
 from quorate.values.collections.partial_records import RecordWrite
+from quorate.values.consensus.completions import CompletionRecords, without_large_replies, without_values
+from quorate.values.consensus.record_types import ConsensusRecord, Sender
+from quorate.values.consensus.records import operations_of, prune_clock
 from quorate.values.elements.changes import (
     ALWAYS,
     DELETE,
@@ -50,9 +53,6 @@ from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.flattening import flattening_failure
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, sibling_of_earlier_attempt
 from quorate.values.plain.results import got
-from quorate.values.registers.completions import CompletionRecords, without_large_replies, without_values
-from quorate.values.registers.register_types import Register, Sender
-from quorate.values.registers.registers import operations_of, prune_clock
 from quorate.values.requests import Delivery, PutRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
@@ -64,10 +64,10 @@ Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure
 
 _NO_PAGES: Final = PageSet()
-_NO_REGISTER: Final = Register({}, [])
+_NO_RECORD: Final = ConsensusRecord({}, [])
 
 
-class RegisterValue:
+class ConsensusValue:
     """Applies requests to one register in memory. `record` is the value after the requests so far.
 
     For a large collection, the caller retries after `PagesMissing` (fetch pages) or `NeedsSteps` (precompute the
@@ -116,7 +116,7 @@ class RegisterValue:
         self._rules = WriteRules(ttl_ms, linear=True)
         self.record = base
         self.operations = operations_of(base)
-        register = base if isinstance(base, Register) else _NO_REGISTER
+        register = base if isinstance(base, ConsensusRecord) else _NO_RECORD
         self.refused = self._refused_before = register.refused
         self.pending = self._pending_before = register.pending
         """The state of the key's unfinished transactions. Only `values.transactions.intents` interprets it."""
@@ -275,7 +275,7 @@ class RegisterValue:
         self.record = prune_clock(record)
         self.dot = (actor, self.record.clock[actor])
         if operation and operation not in self.operations:
-            self.operations = (*self.operations, operation)[-REGISTER_OPERATIONS_MAX:]
+            self.operations = (*self.operations, operation)[-CONSENSUS_OPERATIONS_MAX:]
 
     def _meets_condition(self, request: PutRequest) -> bool:
         if request.condition == IF_UNCHANGED:

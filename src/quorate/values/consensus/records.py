@@ -17,15 +17,15 @@ from quorate.dynamo.versions.aliases import with_aliases
 from quorate.dynamo.versions.record import Actor, Record, decode_record, encode_record, finish_decoding, in_order
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.storage.element_types import Paged
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot, ConsensusRecord, Sender
 from quorate.values.intent_types import Pending
-from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register, Sender
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
 from quorate.values.versions.attempts import representatives
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(Register).decode
+_decode: Final = msgspec.msgpack.Decoder(ConsensusRecord).decode
 
-_HEADER_WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
+_HEADER_WITH_TRACE: Final = 0x90 + len(ConsensusRecord.__struct_fields__)
 """The first msgpack byte of a register that is encoded with all its fields. The last field, `trace`, is one byte."""
 _HEADER_WITH_PENDING: Final = _HEADER_WITH_TRACE - 1
 _HAS_PENDING_BIT: Final = 4
@@ -40,7 +40,7 @@ CLOCK_ENTRIES_MAX: Final = 64
 """A register's version vector is pruned once it has more actors than this (`prune_clock`)."""
 
 
-def encode_register(
+def encode_consensus_record(
     record: Record,
     ballot: Ballot,
     operations: tuple[int, ...] = (),
@@ -90,30 +90,30 @@ def prune_clock(record: Record) -> Record:
     return Record(clock, record.siblings, record.elements)
 
 
-def decode_register(body: bytes) -> Register:
+def decode_consensus_record(body: bytes) -> ConsensusRecord:
     """Decode a register. A plain record gets `NO_BALLOT`. Raises `msgspec.DecodeError`."""
     try:
-        register: Register = _decode(body)
+        register: ConsensusRecord = _decode(body)
     except (UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(f"no record: {error}") from error
     finish_decoding(register)
     return register
 
 
-def decode_peer_register(body: bytes) -> Register:
+def decode_peer_consensus_record(body: bytes) -> ConsensusRecord:
     """Decode a register that a peer has sent. Raises `PeerError` if it is invalid."""
     try:
-        return decode_register(body)
+        return decode_consensus_record(body)
     except msgspec.DecodeError as error:
         raise PeerError(f"a peer sent an unreadable record of a conflicts=none key: {error}") from error
 
 
-def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
+def latest(records: Sequence[Record], merge: Merge = sync) -> Record:
     """Return the current state of a key, given at least one copy.
 
     Copies without a ballot date from when the bucket was always writable. They are merged, and the last write wins.
     """
-    found = _deciding_copies(registers)
+    found = _deciding_copies(records)
     if ballot_of(found[0]) != NO_BALLOT:
         return found[0]
     record = resolve_last_write_wins(reduce(merge, found))
@@ -122,13 +122,13 @@ def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
     return Record(record.clock, representatives(record.siblings)[:1], record.elements)
 
 
-def _deciding_copies(registers: Sequence[Record]) -> Sequence[Record]:
+def _deciding_copies(records: Sequence[Record]) -> Sequence[Record]:
     """Return the copies that determine the key's state: the one with the highest ballot, or newer ones without a
     ballot."""
-    found = max(registers, key=ballot_of)
+    found = max(records, key=ballot_of)
     if ballot_of(found) == NO_BALLOT:
-        return registers
-    return [one for one in registers if is_later(one, found)] or [found]
+        return records
+    return [one for one in records if is_later(one, found)] or [found]
 
 
 def is_later(one: Record, other: Record) -> bool:
@@ -149,28 +149,28 @@ def merge_encoded(bodies: Sequence[bytes], merge: Merge = sync) -> bytes:
     """Combine encoded copies of a key into the one that a replica should store. Raises `msgspec.DecodeError`."""
     if len(bodies) == 1:
         return bodies[0]
-    registers = [decode_register(body) for body in bodies]
-    found = _deciding_copies(registers)
-    counting = [body for body, register in zip(bodies, registers, strict=True) if register in found]
+    records = [decode_consensus_record(body) for body in bodies]
+    found = _deciding_copies(records)
+    counting = [body for body, register in zip(bodies, records, strict=True) if register in found]
     if ballot_of(found[0]) != NO_BALLOT:
         return counting[0]
     return encode_record(reduce(merge, map(decode_record, counting)))
 
 
 def ballot_of(record: Record | None) -> Ballot:
-    return record.ballot if isinstance(record, Register) else NO_BALLOT
+    return record.ballot if isinstance(record, ConsensusRecord) else NO_BALLOT
 
 
 def operations_of(record: Record | None) -> tuple[int, ...]:
-    return record.operations if isinstance(record, Register) else ()
+    return record.operations if isinstance(record, ConsensusRecord) else ()
 
 
 def pending_of(record: Record | None) -> Pending | None:
-    return record.pending if isinstance(record, Register) else None
+    return record.pending if isinstance(record, ConsensusRecord) else None
 
 
 def trace_of(record: Record | None) -> int:
-    return record.trace & ~_HAS_PENDING_BIT if isinstance(record, Register) else 0
+    return record.trace & ~_HAS_PENDING_BIT if isinstance(record, ConsensusRecord) else 0
 
 
 def trace_in(body: bytes) -> int:
@@ -191,7 +191,7 @@ def pending_in(body: bytes) -> Pending | None:
     if not may_have_pending(body):
         return None
     try:
-        return decode_register(body).pending
+        return decode_consensus_record(body).pending
     except msgspec.DecodeError:
         return None
 

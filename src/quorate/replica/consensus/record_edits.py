@@ -11,8 +11,8 @@ from msgspec.structs import astuple, replace
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
 from quorate.dynamo.store.records import RecordStore
-from quorate.replica.registers.messages import Accept, EditedAccept, EditedRecord
-from quorate.replica.registers.tail import Tail
+from quorate.replica.consensus.messages import Accept, EditedAccept, EditedRecord
+from quorate.replica.consensus.tail import Tail
 from quorate.storage.envelope import digest_of
 from quorate.values.crdt.edits import apply_edits, edits_between
 

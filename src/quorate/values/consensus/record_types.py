@@ -1,11 +1,11 @@
-"""The stored form of a *register*: a key of a `conflicts=none` bucket (`registers`)."""
+"""The stored form of a *register*: a key of a `conflicts=none` bucket (`records`)."""
 
 from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
 
-from quorate.base.limits import REGISTER_OPERATIONS_MAX
+from quorate.base.limits import CONSENSUS_OPERATIONS_MAX
 from quorate.base.ranges import Body, Count, Hash, Number
 from quorate.dynamo.versions.record_types import Operations, Record
 from quorate.values.intent_types import Pending, Trace
@@ -48,8 +48,8 @@ class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
     results: tuple[ForwardResult, ...]
 
 
-class RegisterHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The first fields of a `Register`, for reading its ballot and operation ids without decoding its value."""
+class ConsensusHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The first fields of a `ConsensusRecord`, for reading its ballot and operation ids without decoding its value."""
 
     clock: msgspec.Raw
     siblings: msgspec.Raw
@@ -58,11 +58,11 @@ class RegisterHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
     operations: tuple[int, ...]
 
 
-class Register(Record, frozen=True):
+class ConsensusRecord(Record, frozen=True):
     """The record of a key in a `conflicts=none` bucket. Its last three fields are encoded only when needed."""
 
     ballot: Ballot = NO_BALLOT
-    operations: Annotated[tuple[Hash, ...], Meta(max_length=REGISTER_OPERATIONS_MAX)] = ()
+    operations: Annotated[tuple[Hash, ...], Meta(max_length=CONSENSUS_OPERATIONS_MAX)] = ()
     """The operation ids of the latest writes, by which a retry is recognised."""
     refused: Operations = ()
     """The ids of retried writes whose condition failed. A delayed earlier attempt of such a write must not run."""

@@ -12,7 +12,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.partial_transactions import BUCKETS_NAMED_MAX
 from quorate.metadata.placement.stages import LONG_AGO_MS
 from quorate.metadata.view import NodeView
-from quorate.replica.registers.traced_buckets import TracedBuckets
+from quorate.replica.consensus.traced_buckets import TracedBuckets
 
 
 class WithheldRecords:

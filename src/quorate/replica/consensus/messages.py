@@ -13,8 +13,8 @@ from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_entries
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
 from quorate.values.crdt.messages import Edits, weigh_edits
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
 
 TERM_ENDS_MAX: Final = 4
 REPLIES_MAX: Final = 256

@@ -6,8 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.replica.registers.messages import Entry, LoggedPublication
-from quorate.values.registers.register_types import Ballot
+from quorate.replica.consensus.messages import Entry, LoggedPublication
+from quorate.values.consensus.record_types import Ballot
 
 _ballot: Final = attrgetter("ballot")
 _number: Final = attrgetter("ballot.step")

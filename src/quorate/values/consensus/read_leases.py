@@ -1,7 +1,7 @@
 """The *read lease*, under which a group's leader serves reads without a round (the bucket property `read_lease`).
 
 A voter that accepts a leader's message *grants* a lease: it helps no other leader for `GRANT_MS`
-(`replica.registers.lease_grants`). The leader counts from before it sent that message, so its lease ends first:
+(`replica.consensus.lease_grants`). The leader counts from before it sent that message, so its lease ends first:
 
       0 ms   n1 begins a round
       1 ms   n2 accepts, which makes a majority

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.dynamo.requests import PutResult
-from quorate.values.registers.register_types import Sender
+from quorate.values.consensus.record_types import Sender
 
 _ABSENT: Final = msgspec.Raw()
 
@@ -16,8 +16,8 @@ class ReplyId(NamedTuple):
     number: int
 
 
-class _RegisterSenders(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The fields of a `Register` up to its senders, for reading those without decoding the value."""
+class _RecordSenders(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The fields of a `ConsensusRecord` up to its senders, for reading those without decoding the value."""
 
     clock: msgspec.Raw
     siblings: msgspec.Raw
@@ -28,7 +28,7 @@ class _RegisterSenders(msgspec.Struct, array_like=True, frozen=True, gc=False):
     senders: tuple[Sender, ...] = ()
 
 
-_decode_senders: Final = msgspec.msgpack.Decoder(_RegisterSenders).decode
+_decode_senders: Final = msgspec.msgpack.Decoder(_RecordSenders).decode
 _decode_result: Final = msgspec.msgpack.Decoder(PutResult).decode
 
 

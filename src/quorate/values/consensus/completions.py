@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import KIB
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.values.registers.register_types import ForwardResult, Sender
+from quorate.values.consensus.record_types import ForwardResult, Sender
 from quorate.values.requests import Delivery, PutRequest
 
 REPLIES_BYTES_MAX: Final = 256 * KIB

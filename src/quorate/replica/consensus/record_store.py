@@ -11,29 +11,29 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord
-from quorate.base.limits import KIB, MIB, REGISTER_OPERATIONS_MAX
+from quorate.base.limits import CONSENSUS_OPERATIONS_MAX, KIB, MIB
 from quorate.base.ports import Engine
 from quorate.dynamo.store.records import CommitCallback, RecordStore
 from quorate.dynamo.versions.actor import includes_own_writes
 from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.metadata.view import NodeView
 from quorate.net.messages import ABSENT_DIGEST
+from quorate.replica.consensus.tail import Tail
+from quorate.replica.consensus.traced_buckets import TracedBuckets
 from quorate.replica.pages.store import PageStore
-from quorate.replica.registers.tail import Tail
-from quorate.replica.registers.traced_buckets import TracedBuckets
 from quorate.replica.retries.recent_operations import RecentOperations, may_skip_ids
 from quorate.storage.commit_queue import CommitQueue
-from quorate.values.intent_types import Pending
-from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register, RegisterHead
-from quorate.values.registers.registers import (
-    decode_peer_register,
-    decode_register,
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot, ConsensusHead, ConsensusRecord
+from quorate.values.consensus.records import (
+    decode_consensus_record,
+    decode_peer_consensus_record,
     is_later,
     may_have_pending,
     operations_of,
     pending_of,
     trace_in,
 )
+from quorate.values.intent_types import Pending
 from quorate.values.transactions.intents import has_commit_record
 
 
@@ -42,7 +42,7 @@ class Held:
 
     __slots__ = ("ballot", "body", "digest", "marker", "register")
 
-    def __init__(self, register: Register | None, marker: int, digest: int, body: bytes) -> None:
+    def __init__(self, register: ConsensusRecord | None, marker: int, digest: int, body: bytes) -> None:
         self.register = register
         self.marker = marker
         self.digest = digest
@@ -50,16 +50,16 @@ class Held:
         self.ballot = NO_BALLOT if register is None else register.ballot
 
 
-_decode_head: Final = msgspec.msgpack.Decoder(RegisterHead).decode
-_ABSENT_REGISTER: Final = Held(None, 0, ABSENT_DIGEST, b"")
-_CACHED_REGISTER_BYTES_MAX: Final = 8 * KIB
+_decode_head: Final = msgspec.msgpack.Decoder(ConsensusHead).decode
+_ABSENT_RECORD: Final = Held(None, 0, ABSENT_DIGEST, b"")
+_CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
 """Maximum encoded size of a register in the cache of decoded registers."""
 _DECODED_CACHE_BYTES_MAX: Final = 2 * MIB
 _DECODED_ENTRY_BYTES: Final = 512
 """Estimated memory of one cache entry, in addition to its encoded size."""
 
 
-class RegisterStore:
+class ConsensusStore:
     """Reads and writes the records of `conflicts=none` keys (*registers*), and tracks their pending syncs and open
     transactions."""
 
@@ -77,10 +77,10 @@ class RegisterStore:
         self._records = records
         self._pages = pages
         self._recent_operations = recent
-        self._decoded_cache: dict[bytes, tuple[bytes, Register]] = {}
+        self._decoded_cache: dict[bytes, tuple[bytes, ConsensusRecord]] = {}
         """Caches recently used records by storage key, both encoded and decoded. A transaction writes each key twice,
         and the second write then need not decode it."""
-        self._older_decoded_cache: dict[bytes, tuple[bytes, Register]] = {}
+        self._older_decoded_cache: dict[bytes, tuple[bytes, ConsensusRecord]] = {}
         """The older entries of `_decoded_cache`. They are evicted one by one, because freeing them all together would
         take milliseconds."""
         self._decoded_bytes = 0
@@ -111,8 +111,8 @@ class RegisterStore:
         try:
             stored = self._records.read(key)
             if stored is None:
-                return _ABSENT_REGISTER
-            return Held(self._decode_register(key, stored[2]), stored[1], stored[0], stored[2])
+                return _ABSENT_RECORD
+            return Held(self._decode_consensus_record(key, stored[2]), stored[1], stored[0], stored[2])
         except (DamagedRecord, msgspec.DecodeError) as error:
             for listener in self.on_damaged:
                 listener(key)
@@ -121,7 +121,7 @@ class RegisterStore:
     def unstored(self, key: bytes, body: bytes) -> Held:
         """Decode a record that is in a replica group's log, but not yet in storage. Raises `DamagedRecord`."""
         try:
-            return Held(self._decode_register(key, body), 0, 0, body)
+            return Held(self._decode_consensus_record(key, body), 0, 0, body)
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
 
@@ -129,7 +129,7 @@ class RegisterStore:
         """Store a decided record from a replica group's log, unless the local record is newer. Raises
         `StorageError`."""
         try:
-            register = self._cached_register(key, body) or decode_register(body)
+            register = self._cached_record(key, body) or decode_consensus_record(body)
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
         replaced = self._replaced_by(key, register)
@@ -138,7 +138,7 @@ class RegisterStore:
             if may_skip_ids(operations, register.operations):
                 history = tail.history_of(key, ballot, register.ballot)
                 operations = self._follow_ids(key, operations, history, register.operations)
-            self._recent_operations.note_register(key, operations, register, register.operations)
+            self._recent_operations.note_consensus_key(key, operations, register, register.operations)
             self.note_pending(key, body)
             self._records.queue(key, body, 0, digest)
             if key in self.watched:
@@ -148,7 +148,7 @@ class RegisterStore:
     def note_inherited(self, key: bytes, latest: Held, tail: Tail, term: Ballot) -> None:
         """Remember the operation ids that `key` has dropped in the unapplied entries of the terms before `term`.
         Otherwise a new leader would apply a retry of one of those writes again. Raises `StorageError`."""
-        if len(operations_of(latest.register)) < REGISTER_OPERATIONS_MAX:
+        if len(operations_of(latest.register)) < CONSENSUS_OPERATIONS_MAX:
             return
         held = self._stored_unless_damaged(key)
         history = tail.history_of(key, held.ballot, term)
@@ -171,14 +171,14 @@ class RegisterStore:
         self._recent_operations.note_dropped(key, self._follow_ids(key, earlier, history[:middle], between), between)
         return self._follow_ids(key, between, history[middle + 1 :], later)
 
-    def _replaced_by(self, key: bytes, register: Register) -> tuple[int, Ballot, tuple[int, ...]] | None:
+    def _replaced_by(self, key: bytes, register: ConsensusRecord) -> tuple[int, Ballot, tuple[int, ...]] | None:
         """Return the digest, ballot and operation ids of the stored record that `register` will replace. Returns None
         if `register` is not newer than the stored record."""
         try:
             stored = self._records.read(key)
             if stored is None:
                 return ABSENT_DIGEST, NO_BALLOT, ()
-            head: RegisterHead = _decode_head(stored[2])
+            head: ConsensusHead = _decode_head(stored[2])
             if NO_BALLOT < head.ballot < register.ballot:
                 return stored[0], head.ballot, head.operations
         except DamagedRecord, msgspec.DecodeError:
@@ -192,23 +192,23 @@ class RegisterStore:
         try:
             return self.stored(key)
         except DamagedRecord:
-            return _ABSENT_REGISTER
+            return _ABSENT_RECORD
 
-    def _decode_register(self, key: bytes, body: bytes) -> Register:
+    def _decode_consensus_record(self, key: bytes, body: bytes) -> ConsensusRecord:
         """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
-        register = self._cached_register(key, body)
+        register = self._cached_record(key, body)
         if register is None:
-            register = decode_register(body)
+            register = decode_consensus_record(body)
             self.remember(key, body, register)
         return register
 
-    def _cached_register(self, key: bytes, body: bytes) -> Register | None:
+    def _cached_record(self, key: bytes, body: bytes) -> ConsensusRecord | None:
         known: Any = self._decoded_cache.get(key) or self._older_decoded_cache.get(key)
         return None if known is None or known[0] != body else known[1]
 
-    def remember(self, key: bytes, body: bytes, register: Register) -> None:
+    def remember(self, key: bytes, body: bytes, register: ConsensusRecord) -> None:
         """Cache `register` as the decoded form of `body`, unless it is large."""
-        if len(body) > _CACHED_REGISTER_BYTES_MAX:
+        if len(body) > _CACHED_RECORD_BYTES_MAX:
             return
         known: Any = self._decoded_cache.get(key) or self._older_decoded_cache.pop(key, None)
         self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
@@ -251,7 +251,7 @@ class RegisterStore:
         buckets have had a multi-key transaction."""
         self.note_trace(key, body)
         try:
-            pending = self._decode_register(key, body).pending if may_have_pending(body) else None
+            pending = self._decode_consensus_record(key, body).pending if may_have_pending(body) else None
         except msgspec.DecodeError:
             pending = None
         if pending is not None:
@@ -267,7 +267,7 @@ class RegisterStore:
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
         """Remember the request ids that are lost when `register` replaces `held`, so that late retries are
         recognised."""
-        self._recent_operations.note_register(key, operations_of(held.register), register, operations_of(register))
+        self._recent_operations.note_consensus_key(key, operations_of(held.register), register, operations_of(register))
 
     def must_sync_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
         """True if a write needs a sync, because `pending` holds a multi-key transaction's commit that is not yet on
@@ -302,13 +302,13 @@ class RegisterStore:
             return False
         if self._recent_operations.note_bare_string(key, body):
             return True
-        theirs = decode_peer_register(body)
+        theirs = decode_peer_consensus_record(body)
         if theirs.elements:
             return False
         if theirs.ballot == NO_BALLOT:
             self._recent_operations.note_merged(key, {}, theirs)
         else:
-            self.note_operations(key, _ABSENT_REGISTER, theirs)
+            self.note_operations(key, _ABSENT_RECORD, theirs)
         return True
 
     def learn(self, key: bytes, body: bytes, synced: bool, callback: CommitCallback, argument: Any) -> None:
@@ -316,13 +316,13 @@ class RegisterStore:
 
         Raises `StorageError` or `PeerError`.
         """
-        theirs = decode_peer_register(body)
+        theirs = decode_peer_consensus_record(body)
         if theirs.elements:
             self._pages.require(key, theirs)
         try:
             held = self.held(key)
         except DamagedRecord:
-            held = _ABSENT_REGISTER
+            held = _ABSENT_RECORD
         synced = synced or self.must_sync_copy(body) or self.must_sync_commit(key, held, theirs.pending)
         if held.body != body and theirs.ballot == held.ballot == NO_BALLOT:
             self.note_trace(key, body)
@@ -337,7 +337,7 @@ class RegisterStore:
 def _operations_in(body: bytes) -> tuple[int, ...]:
     """Return the operation ids that an encoded register lists. A damaged one lists none."""
     try:
-        head: RegisterHead = _decode_head(body)
+        head: ConsensusHead = _decode_head(body)
     except msgspec.DecodeError:
         return ()
     return head.operations

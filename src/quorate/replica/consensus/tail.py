@@ -15,9 +15,9 @@ from enum import Enum
 from typing import Final
 
 from quorate.net.codec import weigh_entries
-from quorate.replica.registers.messages import TERM_ENDS_MAX, Entry
-from quorate.replica.registers.outbox import Outbox, Outgoing
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.replica.consensus.messages import TERM_ENDS_MAX, Entry
+from quorate.replica.consensus.outbox import Outbox, Outgoing
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
 
 LARGE_ENTRY_KEYS: Final = 1_536
 """An entry with more records than this is *large*: storing them all together would block the event loop."""

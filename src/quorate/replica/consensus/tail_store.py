@@ -20,15 +20,15 @@ from quorate.base.ports import Space
 from quorate.base.steps import Wait
 from quorate.dynamo.store.records import RecordStore
 from quorate.metadata.view import NodeView
-from quorate.replica.registers.lease_grants import LeaseGrants
-from quorate.replica.registers.messages import Entry
-from quorate.replica.registers.register_store import RegisterStore
-from quorate.replica.registers.tail import EarlyWrites, Tail
+from quorate.replica.consensus.lease_grants import LeaseGrants
+from quorate.replica.consensus.messages import Entry
+from quorate.replica.consensus.record_store import ConsensusStore
+from quorate.replica.consensus.tail import EarlyWrites, Tail
 from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import add_checksum, load_number, save_number, strip_checksum
+from quorate.values.consensus.record_types import Ballot
 from quorate.values.pages.layout import may_be_paged, roots_in
-from quorate.values.registers.register_types import Ballot
 
 log: Final = logging.getLogger(__name__)
 
@@ -69,14 +69,14 @@ class TailStore:
         view: NodeView,
         commits: CommitQueue,
         records: RecordStore,
-        registers: RegisterStore,
+        consensus_keys: ConsensusStore,
         cold_reads: ColdReads,
     ) -> None:
         self._ports = ports
         self._view = view
         self._commits = commits
         self._records = records
-        self._registers = registers
+        self._consensus_keys = consensus_keys
         self._cold_reads = cold_reads
         self.tails: dict[tuple[int, ...], Tail] = {}
         self.busy: dict[Tail, None] = {}
@@ -169,7 +169,7 @@ class TailStore:
         self._commits.put_meta(_entry_row_key(tail, entry.ballot.step), add_checksum(_encode(entry)))
         if entry.has_transaction:
             for key, body in entry.records.items():
-                self._registers.note_trace(key, body)
+                self._consensus_keys.note_trace(key, body)
 
     def accept(self, tail: Tail, previous: Ballot, entries: list[Entry], term_ends: tuple[Ballot, ...]) -> None:
         """Append the leader's `entries` after the entry `previous`, replacing any that conflict. If the tail lacks
@@ -312,7 +312,7 @@ class TailStore:
         previous = self._stored_body(key) if view.region_of else b""
         try:
             if bucket.uses_consensus:
-                self._registers.apply(key, body, tail)
+                self._consensus_keys.apply(key, body, tail)
             else:  # The bucket was converted while this write was in flight.
                 self._records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
         except StorageError as error:

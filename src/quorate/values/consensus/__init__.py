@@ -1,7 +1,7 @@
 """The records of `conflicts=none` buckets, called *registers*, and what requests do to them.
 
-A majority of a key's replicas decides each write (`node.consistent.groups`). Read `registers` first, then
-`register_values`. Invariants:
+A majority of a key's replicas decides each write (`node.consistent.groups`). Read `records` first, then
+`next_values`. Invariants:
 
 - A register's decided values form one sequence, and clients see only decided values.
 - The record is the register's whole state. Of two copies, the one with the higher ballot wins.

@@ -1,4 +1,4 @@
-"""The read leases that this voter has granted (`values.registers.read_leases`).
+"""The read leases that this voter has granted (`values.consensus.read_leases`).
 
 A grant outlives its ring version, because a leader that is cut off does not learn of the next one. That also covers
 keys that move: their former group must elect a leader before their new group serves them.
@@ -12,8 +12,8 @@ from typing import Final
 from quorate.base.ports import Clock
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.metadata.view import NodeView
-from quorate.values.registers.read_leases import GRANT_MS
-from quorate.values.registers.register_types import NO_BALLOT, Ballot
+from quorate.values.consensus.read_leases import GRANT_MS
+from quorate.values.consensus.record_types import NO_BALLOT, Ballot
 
 _NO_WAIT_MS: Final = float("-inf")
 
