@@ -12,7 +12,7 @@ from quorate.base.limits import EXCHANGE_RECORDS_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.gossip.gossip import GossipStates, decode_state
-from quorate.dynamo.quorum.batch_messages import ReadBatch, WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerReadBatch, PeerWriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.repair.messages import LeafKeysReply
 from quorate.dynamo.versions.actor import epoch_of, make_actor
@@ -202,7 +202,7 @@ def a_get_meets_siblings_of_the_first_release():
 @event
 def batches_meet_replicas_that_differ():
     cluster = SmallCluster(options=NodeOptions(batch_requests_min=1))
-    cluster.drops = messages_of((Write, WriteBatch))
+    cluster.drops = messages_of((Write, PeerWriteBatch))
     for key in (b"read", b"written"):
         assert cluster.put(2, key, b"old", w=1).done and cluster.put(3, key, b"old", w=1).done
     cluster.drops = no_messages
@@ -218,8 +218,8 @@ def batches_are_answered_late():
     cluster.world.run(100)
     cluster.delay_ms[1] = 100
     assert client.pipeline(*[f"GET b:{key}" for key in range(8)]) == [b"v"] * 8
-    check_weights(cluster, ReadBatch)
-    check_weights(cluster, WriteBatch)
+    check_weights(cluster, PeerReadBatch)
+    check_weights(cluster, PeerWriteBatch)
 
 
 @event

@@ -21,7 +21,7 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, is_storage_key, storage_key
 from quorate.base.ports import Row, Space
-from quorate.dynamo.quorum.batch_messages import ReadBatch, ReadBatchReply, WriteBatch, WriteBatchReply
+from quorate.dynamo.quorum.batch_messages import PeerReadBatch, PeerReadBatchReply, PeerWriteBatch, PeerWriteBatchReply
 from quorate.dynamo.quorum.batch_replica import BatchReplica
 from quorate.dynamo.quorum.messages import (
     ForwardGet,
@@ -60,7 +60,7 @@ DISK_IS_BUSY: Final = Failure(
 _FORWARD_MESSAGES: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
 _READ_MESSAGES: Final = frozenset({Read, HintedRead, LocalRead})
 _WRITE_MESSAGES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
-_BATCH_REPLIES: Final[dict[type, type]] = {ReadBatch: ReadBatchReply, WriteBatch: WriteBatchReply}
+_BATCH_REPLIES: Final[dict[type, type]] = {PeerReadBatch: PeerReadBatchReply, PeerWriteBatch: PeerWriteBatchReply}
 
 _Request = GetRequest | PutRequest | ExpiryRequest
 _QueuesAndRows = tuple[Sequence[object], RowFinder]
@@ -169,14 +169,14 @@ class ColdRequests(Component):
             *needs, resume, len(getattr(message, "body", b"")) if message.is_light else message.weigh()
         )
 
-    def _park_batch_if_cold(self, member: int, batch: ReadBatch | WriteBatch, age_ms: float) -> bool:
+    def _park_batch_if_cold(self, member: int, batch: PeerReadBatch | PeerWriteBatch, age_ms: float) -> bool:
         """Let a batch wait as one if most of its keys are cold. The requests for its other keys go ahead singly.
 
         In any other batch it is the cold requests that continue singly. Either way, no cached key waits for the disk.
         """
         cold_reads = self._cold_reads
-        writes = isinstance(batch, WriteBatch)
-        if isinstance(batch, ReadBatch):
+        writes = isinstance(batch, PeerWriteBatch)
+        if isinstance(batch, PeerReadBatch):
             keys = [read[0] for read in batch.reads]
         elif any(may_be_paged(write[2]) for write in batch.writes):
             return False

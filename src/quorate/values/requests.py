@@ -17,8 +17,8 @@ from quorate.dynamo.versions.record import VersionVector
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, PeerRequest
-from quorate.values.batch_steps import BatchStep
 from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, adds_data, are_well_formed
+from quorate.values.key_transactions import KeyTransactionStep
 from quorate.values.put_runs import RunPlace
 from quorate.values.step_types import CommitAll, CommitLarge, RunBatch, Step
 
@@ -83,7 +83,7 @@ class PutRequest(PlainPutRequest, frozen=True):
     """The operation id that the client's node has chosen for a SET or DEL (`node.available.retries.forwarded`)."""
     publication: Body = b""
     """What the group's leader publishes if this put is done (`data.workspaces.publications`)."""
-    batch: BatchStep | None = None
+    batch: KeyTransactionStep | None = None
     """Set if the put is a request of a MULTI or script on one always-writable key."""
     shared_time: Count = 0
     """The timestamp of all puts of one MSET, DEL or MULTI (`values.versions.shared_times`)."""

@@ -8,7 +8,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.batch_messages import WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -66,11 +66,11 @@ class HeldPuts:
             request = PutRequest(b"b", key, b"new-" + key, w=W, timeout_ms=60_000)
             node = cluster.nodes[replicas[turn % len(replicas)]]
             node.put(request, lambda answer, key=key: self.answers.update({key: answer}))
-        cluster.holds = messages_of(Write | WriteBatch)
+        cluster.holds = messages_of(Write | PeerWriteBatch)
         cluster.world.run(3)
         cluster.holds = no_messages
         writes = sum(
-            len(message.writes) if isinstance(message, WriteBatch) else 1 for _, _, message in cluster.held_back
+            len(message.writes) if isinstance(message, PeerWriteBatch) else 1 for _, _, message in cluster.held_back
         )
         assert self.answers == {} and writes >= 2 * len(KEYS)
 

@@ -17,7 +17,7 @@ from quorate.adapters.storage.directory_check import DirectoryCheck
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space, WriteOperation
-from quorate.dynamo.quorum.batch_messages import WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import Admin
@@ -105,7 +105,7 @@ def test_a_read_succeeds_even_if_its_read_repair_fails(monkeypatch: pytest.Monke
         raise StorageError("EIO")
 
     cluster = tagged_cluster("r=3")
-    cluster.drops = messages_to({cluster.first}, Write | WriteBatch)
+    cluster.drops = messages_to({cluster.first}, Write | PeerWriteBatch)
     cluster.put(cluster.second, b"{k}0", b"new")
     monkeypatch.setattr(NodeStorage, "merge", fail)
     assert cluster.call(cluster.first, on_numbered_key(0, "GET @")) == b"new"

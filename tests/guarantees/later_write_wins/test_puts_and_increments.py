@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
 from quorate.base.limits import ENDED_MAX
-from quorate.dynamo.quorum.batch_messages import WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.requests import PutResult
@@ -94,7 +94,7 @@ def test_an_increment_builds_on_a_put_that_is_between_its_rounds(conflicts: str,
     for number in reversed(range(puts)):
         cluster.nodes[third].put(PutRequest(b"b", b"{k}%d" % number, b"100"), lambda result: None)
     cluster.world.run(3)
-    assert puts == 1 or cluster.count_sent(WriteBatch)
+    assert puts == 1 or cluster.count_sent(PeerWriteBatch)
     del cluster.held[first, third]
     writer = begin_command(cluster, first, "INCR @")
     cluster.release(second, third)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.quorum.batch_messages import WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.interface.own_writes import BUCKETS_MAX, PARTITIONS_MAX
 from quorate.node.upkeep.repair.messages import AskLogState, Reconcile, Settle
@@ -91,7 +91,9 @@ def test_any_node_learns_that_the_third_replica_has_the_write(kind: str, durabil
 
 def test_a_replica_that_missed_the_write_gets_it_before_it_counts() -> None:
     cluster = Cluster()
-    cluster.drops = lambda _, target, message: target == cluster.replicas[2] and isinstance(message, Write | WriteBatch)
+    cluster.drops = lambda _, target, message: (
+        target == cluster.replicas[2] and isinstance(message, Write | PeerWriteBatch)
+    )
     client = cluster.writer()
     assert (ask(client, "WAIT 2 50"), cluster.copies()) == (1, 2)
     cluster.drops = lambda *envelope: False
@@ -127,7 +129,7 @@ def test_writes_with_w_1_count_only_the_replicas_that_have_them(is_replica_down:
 
 def test_replicas_that_agree_do_not_count_while_the_only_copy_is_out_of_reach() -> None:
     cluster = Cluster("w=1", size=4)
-    cluster.drops = lambda _, target, message: isinstance(message, Write | WriteBatch)
+    cluster.drops = lambda _, target, message: isinstance(message, Write | PeerWriteBatch)
     client = cluster.writer(cluster.others[0])
     cluster.stop_node(cluster.replicas[0])
     cluster.drops = lambda *envelope: False
@@ -138,7 +140,7 @@ def test_replicas_do_not_count_while_only_fallbacks_have_the_write() -> None:
     cluster = Cluster(size=5)
     cluster.part(*cluster.others)
     client = cluster.writer(cluster.others[0])
-    cluster.drops = lambda _, target, message: isinstance(message, Write | WriteBatch)
+    cluster.drops = lambda _, target, message: isinstance(message, Write | PeerWriteBatch)
     cluster.heal()
     assert (ask(client, "WAIT 2 500"), cluster.copies()) == (1, 2)
     cluster.drops = lambda *envelope: False
@@ -292,7 +294,7 @@ def test_client_unblock_ends_a_wait_with_its_count() -> None:
 def test_no_count_exceeds_the_copies_under_cuts_and_lost_messages(seed: int) -> None:
     random = Random(seed)
     cluster = Cluster(["w=1", "w=2", "conflicts=none", "w=1"][seed % 4], "durability=os", size=5)
-    cluster.drops = lambda _, target, message: isinstance(message, Write | WriteBatch) and random.random() < 0.3
+    cluster.drops = lambda _, target, message: isinstance(message, Write | PeerWriteBatch) and random.random() < 0.3
     highest = 0
     for step in range(25):
         client, value = session_of(cluster, random.randint(1, 5)), f"value-{step}-of-the-run"

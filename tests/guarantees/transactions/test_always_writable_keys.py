@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.quorum.batch_messages import WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
@@ -141,7 +141,7 @@ def test_a_key_counts_once_if_its_coordinator_stalls_in_a_delete_of_several(conf
 def test_a_key_counts_once_if_its_coordinator_has_missed_it(deletes: int) -> None:
     cluster = RedisCluster(anti_entropy=False)
     (coordinator, other, _), _ = cluster.preference_list(b"0")
-    drop(cluster, lambda sender, target, message: target == coordinator and isinstance(message, Write | WriteBatch))
+    drop(cluster, lambda sender, target, message: target == coordinator and isinstance(message, Write | PeerWriteBatch))
     assert cluster.call(other, "SET b:0 v") == b"OK"
     clients = [start(cluster, coordinator, ["DEL b:0 b:absent"]) for _ in range(deletes)]
     assert sum(client.reply() for client in clients) == 1

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.values.batch_steps import BATCH_HOLD_MS_MAX
+from quorate.values.key_transactions import KEY_HOLD_MS_MAX
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import SmallCluster, no_messages
 from tests.support.protocols.cluster_client import ClusterClient, server_of
@@ -193,7 +193,7 @@ def test_a_dead_clients_node_holds_up_the_key_only_briefly() -> None:
     cluster.kill(cluster.replicas[1])
     began_ms = cluster.world.now_ms
     assert cluster.client(cluster.replicas[2]).call("INCR", KEY) == 1
-    assert cluster.world.now_ms - began_ms < BATCH_HOLD_MS_MAX
+    assert cluster.world.now_ms - began_ms < KEY_HOLD_MS_MAX
 
 
 def test_a_commit_without_an_answer_is_unknown_and_applied_once() -> None:

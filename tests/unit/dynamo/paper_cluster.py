@@ -12,7 +12,7 @@ from quorate.base.members import Member
 from quorate.base.options import NodeOptions
 from quorate.dynamo.coordinator import apply_put
 from quorate.dynamo.node import CODEC, DynamoNode
-from quorate.dynamo.quorum.batch_messages import ReadBatch, WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerReadBatch, PeerWriteBatch
 from quorate.dynamo.quorum.jobs import partition_of
 from quorate.dynamo.requests import GetRequest, PlainPutRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketTable
@@ -156,7 +156,7 @@ def simultaneous_requests_travel_in_batches(cluster):
         node.get(GetRequest(b"b", key), results.append)
     cluster.world.run(50)
     assert sorted(result.siblings[0].value for result in results) == keys
-    assert {ReadBatch, WriteBatch} <= cluster.sent_kinds
+    assert {PeerReadBatch, PeerWriteBatch} <= cluster.sent_kinds
 
 
 def gossip_reaches_every_member(cluster):

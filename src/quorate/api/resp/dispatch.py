@@ -8,7 +8,7 @@ from quorate.api.resp.command_order import run
 from quorate.api.resp.commands.local_reads import local_form
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.tracking import Tracker
-from quorate.api.resp.traffic.pipeline import READS, Transaction
+from quorate.api.resp.traffic.pipeline import READS, QueuedCommands
 from quorate.base.errors import CallerError
 
 
@@ -63,7 +63,7 @@ def _refuse_or_queue(connection: RespConnection, arguments: list[bytes]) -> byte
 
 
 def _queue_for_exec(
-    connection: RespConnection, transaction: Transaction, command: Command | None, arguments: list[bytes]
+    connection: RespConnection, transaction: QueuedCommands, command: Command | None, arguments: list[bytes]
 ) -> bytes:
     """Queue a command, and return the reply. A command that is certain to fail aborts the transaction."""
     state = connection.state

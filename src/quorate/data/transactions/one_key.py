@@ -1,7 +1,8 @@
 """Runs a MULTI, a script or pipelined commands atomically on one always-writable key.
 
 They run here, on a copy of the key, like any transaction. The key's coordinator supplies the copy, and stores their
-changes as one write if the key has not changed since (`node.available.merging.batches`). Otherwise they run again.
+changes as one write if the key has not changed since (`node.available.merging.key_transactions`). Otherwise they run
+again.
 """
 
 from collections.abc import Callable
@@ -15,12 +16,12 @@ from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import SCRIPTS_NEED, Key, needs_no_conflicts
 from quorate.data.session import Operation, Session
-from quorate.data.transactions.runner import Batch, Transaction
+from quorate.data.transactions.runner import CommitGroup, Transaction
 from quorate.data.workspaces.one_key import KeyWorkspace
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.values.batch_steps import BATCH_HOLD_MS_MAX, BatchNeed, BatchStep, state_of
 from quorate.values.elements.changes import REQUIRE_TYPE, Change
 from quorate.values.elements.elements import COUNTER
+from quorate.values.key_transactions import KEY_HOLD_MS_MAX, CommitNeed, KeyTransactionStep, state_of
 from quorate.values.plain.results import got
 from quorate.values.requests import PutRequest
 
@@ -46,7 +47,7 @@ async def atomically_on_key[S: Session, T](
     """Run `body`, which may use only `key`. It may run several times. If it raises, its writes are undone."""
 
     def start(reply: Callable[[T | Failure], None]) -> None:
-        batch = _KeyBatch([Transaction(session, {key: None}, body, reply)], {}, alone=access is Access.READ)
+        batch = _KeyTransaction([Transaction(session, {key: None}, body, reply)], {}, alone=access is Access.READ)
         batch.access = access
         batch.start()
 
@@ -56,7 +57,7 @@ async def atomically_on_key[S: Session, T](
     return outcome
 
 
-class _KeyBatch(Batch):
+class _KeyTransaction(CommitGroup):
     workspace_class = KeyWorkspace
     access = Access.UPDATE
     """That of the first transaction. The others have joined it while it waited for the key."""
@@ -72,7 +73,7 @@ class _KeyBatch(Batch):
             if not workspace.has_written():
                 self._attempts.publish_effects(workspace)
                 return outcomes
-        return await self._update(BatchStep(int(self._database.random() * 2**53), _HOLD_MS_MIN))
+        return await self._update(KeyTransactionStep(int(self._database.random() * 2**53), _HOLD_MS_MIN))
 
     async def _try_overwrite(self) -> list[object] | None:
         workspace, outcomes = await self._run_on(_ABSENT)
@@ -83,7 +84,7 @@ class _KeyBatch(Batch):
         self._attempts.publish_effects(workspace)
         return outcomes
 
-    async def _update(self, step: BatchStep) -> list[object]:
+    async def _update(self, step: KeyTransactionStep) -> list[object]:
         fetch = PutRequest(*self._keys[0], changes=_NO_CHANGES)
         found = (await self._send(fetch, step)).before
         while True:
@@ -95,9 +96,9 @@ class _KeyBatch(Batch):
                 self._end_hold(fetch, step)
                 raise
             # A run that has outlasted its hold needs a longer one.
-            hold_ms = min(2 * max(step.hold_ms, int(self._last_run_ms)), BATCH_HOLD_MS_MAX)
-            step = BatchStep(step.token, hold_ms, state_of(found), workspace.need(), workspace.needs_replica)
-            self._needs_replicas = step.needs_replica or step.need is not BatchNeed.QUORUM
+            hold_ms = min(2 * max(step.hold_ms, int(self._last_run_ms)), KEY_HOLD_MS_MAX)
+            step = KeyTransactionStep(step.token, hold_ms, state_of(found), workspace.need(), workspace.needs_replica)
+            self._needs_replicas = step.needs_replica or step.need is not CommitNeed.QUORUM
             result = await self._send(workspace.writes()[0], step)
             if result.done:
                 self._attempts.publish_effects(workspace)
@@ -118,7 +119,7 @@ class _KeyBatch(Batch):
                 return workspace, outcomes
             await self._supply_missing_inputs(workspace)
 
-    async def _send(self, request: PutRequest, step: BatchStep) -> PutResult:
+    async def _send(self, request: PutRequest, step: KeyTransactionStep) -> PutResult:
         try:
             return await self._session.put(replace(request, batch=step))
         except Failed as error:
@@ -126,9 +127,9 @@ class _KeyBatch(Batch):
                 raise
             raise Failed(replace(error.failure, kind="unavailable", message=_UNANSWERED_TEXT, code=None)) from None
 
-    def _end_hold(self, fetch: PutRequest, step: BatchStep) -> None:
+    def _end_hold(self, fetch: PutRequest, step: KeyTransactionStep) -> None:
         """Let the key's other writes go on. A second fetch takes over the hold, and keeps it for no time."""
-        self._session.store.put(replace(fetch, batch=BatchStep(step.token, 0)), lambda _: None)
+        self._session.store.put(replace(fetch, batch=KeyTransactionStep(step.token, 0)), lambda _: None)
 
     def _may_succeed_alone(self, failure: Failure) -> bool:
         lacks_replicas = failure.kind == "unavailable" and self._needs_replicas

@@ -69,7 +69,7 @@ async def atomically[S: Session, T](
     if len(keys) > session.database.transaction_keys_max and session.spans(keys):
         session.database.check_key_count(len(keys))
     outcome: T | Failure | WatchedKeyChanged = await steps.Wait(
-        lambda reply: Batch([Transaction(session, keys, body, reply)], watched or {}).start()
+        lambda reply: CommitGroup([Transaction(session, keys, body, reply)], watched or {}).start()
     )
     if isinstance(outcome, Failure):
         raise Failed(outcome)
@@ -126,7 +126,7 @@ def _have_all_given_up(transactions: list[Transaction]) -> bool:
     return all(one.session.gave_up() and not one.session.has_written for one in transactions)
 
 
-class Batch:
+class CommitGroup:
     """Transactions that commit together."""
 
     workspace_class: type[Workspace] = Workspace
@@ -482,7 +482,7 @@ class Batch:
             in_doubt.close()
             if isinstance(result, PutResult) and not result.done:
                 if is_wanted():
-                    Batch([one for one, _ in waiting], self._watched, self._must_run_alone).start()
+                    CommitGroup([one for one, _ in waiting], self._watched, self._must_run_alone).start()
                 return
             failure = None if isinstance(result, PutResult) else unknown
             for author, what in self._after_commit if failure is None else ():

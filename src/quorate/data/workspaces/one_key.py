@@ -24,7 +24,6 @@ from quorate.data.workspaces.drafts import Draft
 from quorate.data.workspaces.workspace import RerunState, Workspace
 from quorate.dynamo.requests import GetRequest, GetResult, Outcome, PutResult
 from quorate.interface.store import KeyStore
-from quorate.values.batch_steps import BatchNeed
 from quorate.values.crdt.removals import is_removal, is_targeted, misses_target
 from quorate.values.elements.changes import (
     ADD,
@@ -44,6 +43,7 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.values.expiry.key_epochs import has_live_value
+from quorate.values.key_transactions import CommitNeed
 from quorate.values.leased_writes import may_read_and_reset
 from quorate.values.requests import PutRequest
 from quorate.values.versions.conflicts import must_be_merged, siblings_error
@@ -64,9 +64,9 @@ class KeyWorkspace(Workspace):
         super().__init__(store, reads, listings, now_ms, number, fetched)
         self._key = next(iter(reads))
         self._found = reads[self._key]
-        self._need = BatchNeed.QUORUM
+        self._need = CommitNeed.QUORUM
         self.needs_replica = False
-        """True once a command has done what fallbacks alone cannot (`BatchStep.needs_replica`)."""
+        """True once a command has done what fallbacks alone cannot (`KeyTransactionStep.needs_replica`)."""
         self._has_used_read = False
         """True once a command's result may depend on the value that was read."""
         self.replacement: tuple[Change, ...] = ()
@@ -74,12 +74,12 @@ class KeyWorkspace(Workspace):
         self.edits: list[Change] = []
         """The changes of members, of the counter and of the TTL, since the `replacement`."""
 
-    def need(self) -> BatchNeed:
-        return BatchNeed.FIRST_REGION if self.has_run_script else self._need
+    def need(self) -> CommitNeed:
+        return CommitNeed.FIRST_REGION if self.has_run_script else self._need
 
     def as_overwrite(self) -> PutRequest | None:
         """Return an ordinary put with the batch's effect, if no reply depends on what the key held. Otherwise None."""
-        if self._has_used_read or not self.replacement or self.need() is not BatchNeed.QUORUM:
+        if self._has_used_read or not self.replacement or self.need() is not CommitNeed.QUORUM:
             return None
         bucket, name = self._key
         after = self._drafts[self._key].read(name, self._now_ms)
@@ -161,7 +161,7 @@ class KeyWorkspace(Workspace):
             string = Change(EXCHANGE, b"", request.value)
         self._replace((*(self._delete_so_far() if is_edit else DELETE), string))
         if is_edit and not earlier and self.bucket_properties(request.bucket).conflicts == "lww":
-            self._raise_need(BatchNeed.MAJORITY)
+            self._raise_need(CommitNeed.MAJORITY)
         expiry_ms = request.expiry_ms or expiry_after(request.ttl_ms, self._now_ms)
         if expiry_ms != BUCKET:
             self.edits.append(Change(ASSIGN, EXPIRY, expiry_ms))
@@ -169,9 +169,9 @@ class KeyWorkspace(Workspace):
     def _record_change(self, change: Change, outcome: Outcome) -> None:
         action = change.action
         if change.conditions and action != REMOVE:
-            self._raise_need(BatchNeed.MAJORITY)
+            self._raise_need(CommitNeed.MAJORITY)
         if action == POP or (action == EXCHANGE and (change.value is None or self._has_read_counter())):
-            self._raise_need(BatchNeed.FIRST_REGION)
+            self._raise_need(CommitNeed.FIRST_REGION)
         if action == CLEAR or (action == EXCHANGE and change.value is None):
             self._replace(DELETE)
         elif action in (EXCHANGE, SAVE_STRING):
@@ -195,7 +195,7 @@ class KeyWorkspace(Workspace):
         self.replacement = changes
         self.edits = []
 
-    def _raise_need(self, need: BatchNeed) -> None:
+    def _raise_need(self, need: CommitNeed) -> None:
         self._need = max(self._need, need)
 
     def _build_puts(self) -> Divided[list[PutRequest]]:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.batch_messages import BATCH_REQUESTS_MAX, ReadBatchReply, WriteBatchReply
+from quorate.dynamo.quorum.batch_messages import BATCH_REQUESTS_MAX, PeerReadBatchReply, PeerWriteBatchReply
 from quorate.dynamo.quorum.jobs import Job
 from quorate.dynamo.quorum.messages import Conflict, ReadReply, WriteReply
 from quorate.dynamo.quorum.operations import Operations
@@ -47,7 +47,7 @@ class BatchedRequest:
         """Count the confirmation of `member` towards the request's quorum."""
         self.lacking -= 1
 
-    def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
+    def separate(self, batch: PeerBatch, outcomes: RequestOutcomes) -> int:
         """Create the operation that continues this request on its own, and return its id. The caller sets its timer."""
         raise NotImplementedError
 
@@ -60,10 +60,10 @@ class BatchedRequest:
         raise NotImplementedError
 
 
-class Batch(IdBlock):
+class PeerBatch(IdBlock):
     """The base class of `GetBatch` and `PutBatch`: it handles the peer's replies, and answers the clients."""
 
-    reply_kinds: ClassVar[tuple[type, ...]] = (ReadBatchReply, WriteBatchReply, ReadReply, WriteReply, Conflict)
+    reply_kinds: ClassVar[tuple[type, ...]] = (PeerReadBatchReply, PeerWriteBatchReply, ReadReply, WriteReply, Conflict)
 
     def __init__(self, operations: Operations, read: bool, member: int) -> None:
         self.operations = operations
@@ -126,7 +126,7 @@ class Batch(IdBlock):
             if self.is_awaited:
                 self._own_operation_id(request)
             self._pass_reply_to_operation(replace(message, id=request.number))
-        elif type(message) is not (ReadBatchReply if self.read else WriteBatchReply):
+        elif type(message) is not (PeerReadBatchReply if self.read else PeerWriteBatchReply):
             raise PeerError(f"a peer sent an unexpected reply of type {type(message).__name__}")
         elif self.is_awaited:
             self._on_batch_reply(message.status, message.apart)

@@ -21,7 +21,7 @@ from quorate.net.codec import weigh_writes
 from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
 
 BATCH_REQUESTS_MAX: Final = 64
-"""The most requests in one `ReadBatch` or `WriteBatch`."""
+"""The most requests in one `PeerReadBatch` or `PeerWriteBatch`."""
 BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
 """A request with a larger record is not batched."""
 _BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
@@ -30,7 +30,7 @@ _SeparateReplies = Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
 """The positions in a batch of the requests that get their own replies. The batch's status applies to all others."""
 
 
-class ReadBatch(PeerRequest, frozen=True, tag=190):
+class PeerReadBatch(PeerRequest, frozen=True, tag=190):
     """Asks a replica whether its records have the given digests. `reads` lists (storage key, digest), and item i is
     treated as a `Read` with the request id `id + 1 + i`."""
 
@@ -45,7 +45,7 @@ class ReadBatch(PeerRequest, frozen=True, tag=190):
         return Read(self.id + 1 + place, self.remaining_ms, self.ring_version, self.reads[place][0], False)
 
 
-class WriteBatch(PeerMessage, frozen=True, tag=191):
+class PeerWriteBatch(PeerMessage, frozen=True, tag=191):
     """Asks a replica to store several records. Item i of `writes` stands for a `Write` with the id `id + 1 + i`."""
 
     id: _BatchId
@@ -65,16 +65,16 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
         return Write(self.id + 1 + place, remaining_ms, self.ring_version, key, body, flags, previous_digest)
 
 
-class ReadBatchReply(PeerReply, frozen=True, tag=192):
-    """Answers a `ReadBatch`. `Status.OK` confirms all digests, except those at the positions in `apart`."""
+class PeerReadBatchReply(PeerReply, frozen=True, tag=192):
+    """Answers a `PeerReadBatch`. `Status.OK` confirms all digests, except those at the positions in `apart`."""
 
     apart: _SeparateReplies
 
     is_light = True
 
 
-class WriteBatchReply(PeerReply, frozen=True, tag=193):
-    """Answers a `WriteBatch`. `Status.OK` means that all records are stored, except those at the positions in
+class PeerWriteBatchReply(PeerReply, frozen=True, tag=193):
+    """Answers a `PeerWriteBatch`. `Status.OK` means that all records are stored, except those at the positions in
     `apart`."""
 
     apart: _SeparateReplies

@@ -9,8 +9,8 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.quorum.batch import Batch, BatchedRequest
-from quorate.dynamo.quorum.batch_messages import BATCHED_RECORD_BYTES_MAX, ReadBatch
+from quorate.dynamo.quorum.batch import BatchedRequest, PeerBatch
+from quorate.dynamo.quorum.batch_messages import BATCHED_RECORD_BYTES_MAX, PeerReadBatch
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
 from quorate.dynamo.quorum.operations import Operations
@@ -36,7 +36,7 @@ class BatchedGet(BatchedRequest):
         self.is_one_value = False
         """True if the record has exactly one sibling, and holds no collection or counter."""
 
-    def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
+    def separate(self, batch: PeerBatch, outcomes: RequestOutcomes) -> int:
         job = self.job
         get = batch.operations.new_get(job.bucket, job.placement, job.key, _BATCH_READ_QUORUM, job.timeout_ms, outcomes)
         get.may_wait = not job.is_routed
@@ -52,8 +52,8 @@ class BatchedGet(BatchedRequest):
         self.reply(result)
 
 
-class GetBatch(Batch):
-    """The gets whose digests one peer is asked to confirm, in one `ReadBatch`."""
+class GetBatch(PeerBatch):
+    """The gets whose digests one peer is asked to confirm, in one `PeerReadBatch`."""
 
     def __init__(self, operations: Operations, member: int) -> None:
         super().__init__(operations, True, member)
@@ -70,7 +70,7 @@ class GetBatch(Batch):
         parts = self.parts
         hedge_ms = min(parts.load.read_latency.estimate_ms, parts.ports.options.retry_ms)
         self.open(hedge_ms)
-        self.send(ReadBatch(self.id, self.timeout_ms, self.version, self.reads))
+        self.send(PeerReadBatch(self.id, self.timeout_ms, self.version, self.reads))
 
 
 class GetBatches:

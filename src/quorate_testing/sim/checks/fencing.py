@@ -7,7 +7,7 @@ clients.)
 """
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.quorum.batch_messages import WriteBatch, WriteBatchReply
+from quorate.dynamo.quorum.batch_messages import PeerWriteBatch, PeerWriteBatchReply
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.net.messages import PeerMessage, Status
 from quorate_testing.sim.base.history import Violation
@@ -62,11 +62,11 @@ class FenceCheck:
         self._cluster.loop.at(since_us + FENCED_WITHIN_MS * 1000, look)
 
     def _on_sent(self, member: int, message: PeerMessage) -> None:
-        if isinstance(message, WriteBatch):
+        if isinstance(message, PeerWriteBatch):
             self._batch_sizes_by_id[message.id] = len(message.writes)
-        if not isinstance(message, WriteReply | WriteBatchReply) or message.status != Status.OK:
+        if not isinstance(message, WriteReply | PeerWriteBatchReply) or message.status != Status.OK:
             return
-        if isinstance(message, WriteBatchReply) and len(message.apart) == self._batch_sizes_by_id.get(message.id):
+        if isinstance(message, PeerWriteBatchReply) and len(message.apart) == self._batch_sizes_by_id.get(message.id):
             return  # This reply acknowledges nothing: each write of the batch is answered separately.
         machine = self._cluster.machines[member]
         if machine.broken:

@@ -2,16 +2,16 @@
 
 from typing import Final
 
-from quorate.api.resp import batches as exec_plans
+from quorate.api.resp import exec_plans
 from quorate.base.steps import Divided
 from quorate.data.transactions import one_key
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
-from quorate.node.available.merging import batches
+from quorate.node.available.merging import key_transactions
 from quorate.node.available.merging.pending_write import PendingWrite
 from quorate.node.common.writes.key_queues import WaitingRequest
-from quorate.values.batch_steps import KeyState
 from quorate.values.crdt import conditions, removals
 from quorate.values.elements.changes import CLEAR, REMOVE
+from quorate.values.key_transactions import KeyState
 from quorate.values.leased_writes import may_read_and_reset
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.base.options import SimOptions
@@ -36,17 +36,17 @@ def a_multi_on_one_key_interleaves(patches: Patches) -> None:
 
 @mutant("A batch commits although its key has changed.", (COLLECTED, SERIAL_SCRIPTS), FAULTY, WHY_THESE_OPTIONS)
 def a_batch_trusts_its_hold(patches: Patches) -> None:
-    for module in batches, one_key:
+    for module in key_transactions, one_key:
         patches.replace(module, "state_of", lambda found: KeyState(EMPTY_CONTEXT, None))
     patches.replace(conditions, "_refuse_if_changed_since_read", lambda buffer, change, elements: None)
 
 
 @mutant("Fallbacks serve a batch whose last change removes nothing.", (REPLACED,), PARTITIONED, WHY_THESE_OPTIONS)
 def a_batch_needs_only_what_its_last_change_needs(patches: Patches) -> None:
-    def is_unconfirmed(self: batches._Commit, one: WaitingRequest) -> bool:
+    def is_unconfirmed(self: key_transactions._Commit, one: WaitingRequest) -> bool:
         return bool(self._unwitnessed_removals) and one.request.changes[-1].action in (CLEAR, REMOVE)
 
-    patches.replace(batches._Commit, "_is_unconfirmed", is_unconfirmed)
+    patches.replace(key_transactions._Commit, "_is_unconfirmed", is_unconfirmed)
 
 
 @mutant("GETSET reports a key as missing after a failed read.", (NOT_MISSING,), PARTITIONED, WHY_THESE_OPTIONS)

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.resp import batches, blocked, bucket_refusals, rights, subscriptions
+from quorate.api.resp import blocked, bucket_refusals, exec_plans, rights, subscriptions
 from quorate.api.resp.commands import collections
 from quorate.api.resp.commands.streams import groups as group_commands
 from quorate.base import limits
@@ -266,7 +266,9 @@ def test_planning_a_large_multi_yields_after_every_few_key_names(monkeypatch: py
     client, keys = clients.client(), [f"carts:{number}" for number in range(12_000)]
     client.call("AUTH", "ann", PASSWORD)
     assert client.call("DEL", *keys[:2_000], "stock:k", *keys[:9]).startswith("NOPERM")
-    counts = [calls_between_pauses(monkeypatch, module, "split_name") for module in (rights, bucket_refusals, batches)]
+    counts = [
+        calls_between_pauses(monkeypatch, module, "split_name") for module in (rights, bucket_refusals, exec_plans)
+    ]
     *_, refusal = client.together(("MULTI",), ("DEL", *keys), ("DEL", "carts:k"), ("EXEC",))
     assert "at most" in refusal
     assert max(map(max, counts)) < 10_000

@@ -183,9 +183,9 @@ def test_a_large_write_of_an_expired_conflicts_none_key_does_not_block_the_event
 
 @pytest.mark.extended
 def test_a_transaction_of_many_commands_does_not_block_the_event_loop(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
+    monkeypatch.setattr("quorate.api.resp.exec_plans._COMMANDS_PER_STEP", 100)
     cluster = cluster_of("none", fanout=32)
-    planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_key_usage_of")
+    planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.exec_plans", "_key_usage_of")
     looked_up = calls_per_turn(cluster, monkeypatch, "quorate.data.workspaces.draft_puts", "_element_change")
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", 0, 0)
@@ -199,9 +199,9 @@ def test_a_transaction_of_many_commands_does_not_block_the_event_loop(monkeypatc
 def test_a_batch_of_many_commands_is_divided_and_measured_in_steps(
     conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
+    monkeypatch.setattr("quorate.api.resp.exec_plans._COMMANDS_PER_STEP", 100)
     cluster = cluster_of(conflicts, fanout=32)
-    counts = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "held_bytes_of", "_key_usage_of")
+    counts = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.exec_plans", "held_bytes_of", "_key_usage_of")
     commands = [["ECHO", "between"], ["INCR", "b:n"]] * 450
     found = run_transaction(cluster, client(cluster, 1), commands)
     assert (found[::2], found[1::2]) == ([b"between"] * 450, list(range(1, 451)))

@@ -37,7 +37,7 @@ class LogPosition(NamedTuple):
     """The sequence number of the next write."""
 
 
-class Batch(NamedTuple):
+class WriteBatch(NamedTuple):
     encoded: bytes
     first: int
     """The sequence number of its first write."""
@@ -66,7 +66,7 @@ class LogReader:
             return position.store == self.store and position.offset <= os.fstat(file.fileno()).st_size
         return False
 
-    def batches(self, position: LogPosition | None) -> Iterator[Batch]:
+    def batches(self, position: LogPosition | None) -> Iterator[WriteBatch]:
         """Yield the batches after `position`, or all that are left."""
         live = list(self._database.glob("[0-9]*.log"))  # List these first, because logs move to the archive.
         first_log, offset = (0, 0) if position is None else (position.log, position.offset)
@@ -82,7 +82,7 @@ class LogReader:
                     if limit is not None and first >= limit:
                         break
                     if count:
-                        yield Batch(encoded, first, LogPosition(self.store, number, end, first + count))
+                        yield WriteBatch(encoded, first, LogPosition(self.store, number, end, first + count))
 
     def _first_sequence(self, number: int) -> int:
         with suppress(FileNotFoundError), self._open(number) as file:

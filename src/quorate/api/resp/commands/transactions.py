@@ -12,12 +12,12 @@ Clients often pipeline a whole transaction. So after a refused MULTI, commands a
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.batches import run_batch
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import CONNECTION, NOT_IN_TRANSACTIONS, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP_TRAP_COMMANDS
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.traffic.pipeline import Transaction
+from quorate.api.resp.exec_plans import run_queued
+from quorate.api.resp.traffic.pipeline import QueuedCommands
 from quorate.api.resp.traits import Handler
 from quorate.base import limits
 from quorate.base.errors import CallerError
@@ -28,7 +28,7 @@ _GROUP: Final = "transactions"
 
 
 def _multi(connection: RespConnection, arguments: list[bytes]) -> None:
-    transaction = Transaction()
+    transaction = QueuedCommands()
     connection.hold("a transaction has begun", _UNQUEUED_COMMANDS)
     connection.pipeline.transaction = transaction
     if len(arguments) > 1 or connection.pipeline.unordered:
@@ -51,7 +51,7 @@ def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
     if transaction.refused:
         connection.reply(replies.error("EXECABORT", f"Transaction discarded because {transaction.refused}"))
     else:
-        run_batch(connection, transaction, watched)
+        run_queued(connection, transaction, watched)
 
 
 def _send_prepared_reply(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -33,7 +33,6 @@ from quorate.node.available.leases.first_region import FirstRegion, FirstRegionS
 from quorate.node.available.leases.quorum_lease import QuorumLease, confirmation_wait_ms, no_majority_failure
 from quorate.node.common.context import NodeContext
 from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, LOCK_EXPIRED_ERROR, MOVE
-from quorate.values.batch_steps import BatchNeed
 from quorate.values.collections.puts import trees_of, trees_to_keep_as_resets
 from quorate.values.collections.reset_trees import require_room_for_trees, trees_in
 from quorate.values.crdt.sums import require_room_for_resets
@@ -54,6 +53,7 @@ from quorate.values.elements.changes import (
     keeps_expiry,
 )
 from quorate.values.elements.elements import EXPIRY
+from quorate.values.key_transactions import CommitNeed
 from quorate.values.leased_writes import may_read_and_reset, takes_data
 from quorate.values.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.values.pages.selections import count_foreign_shards
@@ -107,7 +107,7 @@ def first_region_extra_ms(node: NodeContext, request: PutRequest, placement: Pla
     changes = request.changes
     if not (placement.first_sides and changes):
         return 0
-    is_exclusive_batch = request.batch is not None and request.batch.need is BatchNeed.FIRST_REGION
+    is_exclusive_batch = request.batch is not None and request.batch.need is CommitNeed.FIRST_REGION
     if not (is_exclusive_batch or takes_data(changes) or may_read_and_reset(changes) or is_lock_request(request)):
         return 0
     return int(FIRST_REGION_ROUND_TRIPS * node.peers.patience_ms(placement.all_replicas))

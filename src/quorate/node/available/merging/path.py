@@ -16,7 +16,7 @@ from quorate.net.waits import run
 from quorate.node.available.combined_writes import CombinedWrites
 from quorate.node.available.leases.move_locks import first_region_extra_ms, needs_one_coordinator
 from quorate.node.available.leases.service import Leases
-from quorate.node.available.merging.batches import KeyBatches
+from quorate.node.available.merging.key_transactions import KeyTransactions
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, too_few_replicas_failure, witnesses_for
 from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
@@ -35,7 +35,7 @@ class MergingPath(Path):
     def __init__(self, operations: Operations, admission: Admission, leases: Leases) -> None:
         super().__init__(operations, admission)
         self.leases: Final = leases
-        self._batches: Final = KeyBatches(self, leases)
+        self._batches: Final = KeyTransactions(self, leases)
         self._combined: Final = CombinedWrites(self.node)
 
     def _admit(self, put: Put, refusal: Failure | None) -> bool:

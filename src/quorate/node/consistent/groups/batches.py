@@ -28,7 +28,7 @@ from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.groups.programs import NOT_RUN, GroupKeys
 from quorate.values.requests import Delivery, PutRequest
-from quorate.values.transactions.protocol import DECLINED, NEXT_BATCH, OWN_BATCH, Batch, RunsPrograms
+from quorate.values.transactions.protocol import DECLINED, NEXT_BATCH, OWN_BATCH, ProgramBatch, RunsPrograms
 from quorate.values.versions.contexts import time_of
 
 _BATCH_MS_MAX: Final = 10.0
@@ -36,10 +36,10 @@ _BATCH_MS_MAX: Final = 10.0
 _TOMBSTONE_RENEWAL_MS: Final = 10_000
 """The tombstone that stores a batch's replies is rewritten at this age, so that garbage collection cannot remove it."""
 
-_decode_batch: Final = msgspec.msgpack.Decoder(Batch).decode
+_decode_batch: Final = msgspec.msgpack.Decoder(ProgramBatch).decode
 
 
-class BatchRun:
+class ProgramBatchRun:
     """One attempt to run a batch. It changes nothing until the caller appends the keys that `conclude` returns."""
 
     def __init__(self, keys: GroupKeys, runner: RunsPrograms | None, clock: Clock, delivery: Delivery) -> None:
@@ -59,7 +59,7 @@ class BatchRun:
         """Run the programs of an encoded batch. Raises `CallerError`. If `keys.cold` then lists any keys, the caller
         should load them from disk, and run the batch again."""
         try:
-            batch: Batch = _decode_batch(encoded)
+            batch: ProgramBatch = _decode_batch(encoded)
         except msgspec.DecodeError as error:
             raise CallerError(f"a batch cannot be decoded: {error}") from error
         if sum([len(programs) + 1 for programs in batch]) > 2 * BATCH_PROGRAMS_MAX:

@@ -42,9 +42,9 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.rules import after_collection, is_collectable
 from quorate.node.upkeep.tombstones.waiting_proofs import (
-    Batch,
     Entry,
     Proof,
+    RemovalGroup,
     RemovalTerms,
     WaitingProofs,
     partitions_of,
@@ -156,7 +156,7 @@ class TombstoneCollector(Component):
         propose them again."""
         return self.waiting.digests_between(lowest, highest, self._view.changes.all_keys_version)
 
-    async def propose(self, batch: Batch) -> None:
+    async def propose(self, batch: RemovalGroup) -> None:
         """Begin to garbage-collect a batch of records. Waits while too many batches are in progress."""
         assert 0 < len(batch.entries) <= COLLECT_ENTRIES_MAX
         while not self._has_room():
@@ -172,7 +172,7 @@ class TombstoneCollector(Component):
         batches = len(self.waiting) + self._first_rounds.count + self._second_rounds.count
         return batches < share and self.waiting.size_bytes < COLLECT_WAITING_BYTES_MAX
 
-    async def _run_first_round(self, batch: Batch) -> None:
+    async def _run_first_round(self, batch: RemovalGroup) -> None:
         horizon_ms = self._horizon_of(batch.entries)
         stamp = self._new_stamp(partitions_of(batch.entries), horizon_ms)
         # `whole` means that the records can be removed entirely. That may no longer hold if the clock was set back,

@@ -29,7 +29,7 @@ from quorate.node.common.expired_fields import drop_expired_fields, hides_expire
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate.node.upkeep.tombstones.rules import after_collection, is_collectable
 from quorate.node.upkeep.tombstones.strays import Strays
-from quorate.node.upkeep.tombstones.waiting_proofs import Batch
+from quorate.node.upkeep.tombstones.waiting_proofs import RemovalGroup
 from quorate.replica.streamer import (
     CHUNK_PARTITIONS,
     Chunk,
@@ -54,9 +54,9 @@ class Sweep(Component):
         self._due_keys = node.storage.due_keys
         self._streamer = RangeStreamer(node.parts)
         self._collector = collector
-        self._open_batches: dict[tuple[int, bool], Batch] = {}
+        self._open_batches: dict[tuple[int, bool], RemovalGroup] = {}
         """The batches being filled for the collector, by their `grace` and whether the records are entirely dead."""
-        self._full_batches: list[Batch] = []
+        self._full_batches: list[RemovalGroup] = []
         self._records_read = 0
         first_ms = self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random())
         self.task = self._ports.tasks.add(
@@ -193,7 +193,7 @@ class Sweep(Component):
             whole = after_collection(record, horizon_ms) is None
             batch = self._open_batches.get((bucket.grace_ms, whole))
             if batch is None:
-                batch = self._open_batches[bucket.grace_ms, whole] = Batch(whole)
+                batch = self._open_batches[bucket.grace_ms, whole] = RemovalGroup(whole)
             batch.entries.append((copy.key, copy.digest))
             batch.horizon_ms = max(batch.horizon_ms, horizon_ms)
             batch.size_bytes += len(copy.body)

@@ -21,7 +21,7 @@ overhead."""
 _decode_entries: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
-class Batch:
+class RemovalGroup:
     """Records that the background scan (`sweep`) proposes for removal together."""
 
     def __init__(self, whole: bool) -> None:

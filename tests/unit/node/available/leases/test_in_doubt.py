@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.limits import TAKE_IN_DOUBT_MS_MAX
 from quorate.base.ports import Space
-from quorate.dynamo.quorum.batch_messages import WriteBatch
+from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, ReadReply, Write
 from quorate.dynamo.versions.record import decode_record
 from quorate.node.available.leases.messages import CompletionsWrite, LeaseReply, TakePrepareReply
@@ -261,7 +261,7 @@ def test_a_popped_value_is_not_lost_when_a_reply_between_nodes_is_lost() -> None
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 def test_a_popped_value_does_not_return_when_its_only_holder_restarts(creation, take, wanted) -> None:
     cluster = tagged_cluster("w=1")
-    end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
+    end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, PeerWriteBatch)))
     cluster.call(cluster.first, on_key(creation))
     end()
     for node in set(cluster.nodes) - {cluster.first, cluster.fallback}:
@@ -283,7 +283,9 @@ def test_a_popped_value_does_not_return_when_its_only_holder_restarts(creation, 
 def test_the_outcome_of_a_pop_is_not_decided_by_replicas_that_lack_its_data() -> None:
     cluster, late = tagged_cluster("w=1"), []
     cut_between_coordinators(cluster)
-    end = drop(cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, WriteBatch)) and not late.append(sent))
+    end = drop(
+        cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, PeerWriteBatch)) and not late.append(sent)
+    )
     cluster.call(cluster.second, on_key("SET @ job"))
     client = send(cluster, cluster.second, on_key("GETDEL @"))
     cluster.world.run(900)

@@ -35,7 +35,7 @@ from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.pops import run_until_outcome_known
 from quorate.api.resp.shapes import several_keys
 from quorate.api.resp.shapes.classify import Shape, ShapeFinder
-from quorate.api.resp.traffic.pipeline import JOINED, NO_KEYS, Transaction
+from quorate.api.resp.traffic.pipeline import JOINED, NO_KEYS, QueuedCommands
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -124,7 +124,7 @@ class _TransactionPart(NamedTuple):
     """Runs the commands if they use several always-writable keys (`shapes.several_keys`)."""
 
 
-def run_batch(connection: RespConnection, queued: Transaction, watched: Mapping[Key, Context]) -> None:
+def run_queued(connection: RespConnection, queued: QueuedCommands, watched: Mapping[Key, Context]) -> None:
     """Run this batch and reply. Raises `CallerError` if nothing was done."""
     if not connection.store.serves:
         connection.reply(replies.failure(NOT_SERVING))
@@ -273,7 +273,7 @@ def _key_usages_of(
 
 
 def _start_exec_plan(
-    queued: Transaction, plan: _ExecPlan | None, watched: Mapping[Key, Context], connection: RespConnection
+    queued: QueuedCommands, plan: _ExecPlan | None, watched: Mapping[Key, Context], connection: RespConnection
 ) -> None:
     if plan is None or plan.refusal:
         connection.reply(replies.failure(BECOMING_CONFLICTS_NONE) if plan is None else plan.refusal)

@@ -1,4 +1,4 @@
-"""What a batch on one always-writable key adds to its puts (`node.available.merging.batches`)."""
+"""What a batch on one always-writable key adds to its puts (`node.available.merging.key_transactions`)."""
 
 from enum import IntEnum
 from typing import Annotated, Final
@@ -10,11 +10,11 @@ from quorate.base.ranges import Count
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record_types import Context
 
-BATCH_HOLD_MS_MAX: Final = 500
+KEY_HOLD_MS_MAX: Final = 500
 """How long other writes of the key may wait for a batch. It is well below a request's timeout."""
 
 
-class BatchNeed(IntEnum):
+class CommitNeed(IntEnum):
     """Which nodes a commit needs. A batch has the greatest need among its commands."""
 
     QUORUM = 0
@@ -33,14 +33,14 @@ class KeyState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """None if the key is absent."""
 
 
-class BatchStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class KeyTransactionStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     token: Count
     """A random number that the requests of one batch share."""
-    hold_ms: Annotated[int, Meta(ge=0, le=BATCH_HOLD_MS_MAX)]
+    hold_ms: Annotated[int, Meta(ge=0, le=KEY_HOLD_MS_MAX)]
     """How long the coordinator waits for the commit, after it has replied with the key's value."""
     read: KeyState | None = None
     """In a commit, what the batch has read. None in the request that fetches the key."""
-    need: BatchNeed = BatchNeed.QUORUM
+    need: CommitNeed = CommitNeed.QUORUM
     needs_replica: bool = True
     """True if fallbacks cannot serve the commit, because a command has removed data or has found none
     (`values.crdt.removals`). Quorate 0.17 ignores this field and does not send it, so the default is the safe value."""

@@ -32,11 +32,11 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.path import Path
 from quorate.node.common.writes.key_queues import WaitingRequest
-from quorate.values.batch_steps import BatchNeed, BatchStep, state_of
 from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.elements.changes import CLEAR, DELETE, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
+from quorate.values.key_transactions import CommitNeed, KeyTransactionStep, state_of
 from quorate.values.plain.results import got
 from quorate.values.versions.write_rules import WriteRules
 
@@ -58,7 +58,7 @@ class _Hold:
         self.release_queue = release_queue
 
 
-class KeyBatches:
+class KeyTransactions:
     """Serves the requests of batches, and holds a key's queue between them."""
 
     def __init__(self, path: Path, leases: Leases) -> None:
@@ -67,13 +67,13 @@ class KeyBatches:
         self._node: Final = leases.node
         self._holds: Final[dict[bytes, _Hold]] = {}
 
-    def submit(self, put: Put, step: BatchStep) -> None:
+    def submit(self, put: Put, step: KeyTransactionStep) -> None:
         node = self._node
         key = put.key
         hold = self._holds.get(key)
         if hold is not None and hold.token != step.token:
             hold = None
-        if step.need is BatchNeed.FIRST_REGION and put.placement.first_sides:
+        if step.need is CommitNeed.FIRST_REGION and put.placement.first_sides:
             if hold is not None:
                 self._release(key, hold)
             self.leases.first_region.submit(key, request_of(put), put.w, put.limit, put.reply)
@@ -96,7 +96,7 @@ class KeyBatches:
         self.hold_and_answer(key, one, _shown(self._node, key, record), release_queue)
 
     def hold_and_answer(self, key: bytes, one: WaitingRequest, found: GetResult, release_queue: Done) -> None:
-        step: BatchStep = one.request.batch
+        step: KeyTransactionStep = one.request.batch
         hold = self._holds[key] = _Hold(step.token, release_queue)
         self._node.ports.scheduler.call_later(0 if one.answered else step.hold_ms, partial(self._release, key, hold))
         one.answer(PutResult(EMPTY_CONTEXT, 0, (), False, found))
@@ -110,10 +110,10 @@ class KeyBatches:
 class _Commit(ElementOperation):
     """Applies the changes of a batch, if the key is as the batch has read it."""
 
-    def __init__(self, batches: KeyBatches, key: bytes, one: WaitingRequest, done: Done) -> None:
+    def __init__(self, batches: KeyTransactions, key: bytes, one: WaitingRequest, done: Done) -> None:
         super().__init__(batches.path, batches.leases, key, [one], done)
         self._batches = batches
-        self._step: BatchStep = one.request.batch
+        self._step: KeyTransactionStep = one.request.batch
         self._changed_key: GetResult | None = None
         """The key's current value, if it differs from what the batch has read."""
 
@@ -143,7 +143,7 @@ class _Commit(ElementOperation):
 
     def _go_on_without_majority(self) -> None:
         self._lacks_majority = True
-        if self._step.need is not BatchNeed.QUORUM and self._requests:
+        if self._step.need is not CommitNeed.QUORUM and self._requests:
             node = self._node
             failure = node.peers.no_majority(_NO_MAJORITY_TEXT, node.view.placement_of(self._key).read_replicas)
             self._fail_requests(node.load.count_failed_put(failure))
