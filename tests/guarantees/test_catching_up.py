@@ -122,10 +122,10 @@ def test_a_reconnecting_node_is_not_ready_until_all_its_links_are_back() -> None
     cluster.cut_links -= {(AWAY, 1), (1, AWAY)}
     cluster.connect(1, AWAY)
     cluster.world.run(200)
-    assert "n2, n3, n4" in cluster.nodes[AWAY].lacking()
+    assert "n2, n3, n4" in cluster.nodes[AWAY].unready_reason()
     cluster.heal()
     cluster.world.run(200)
-    assert cluster.nodes[AWAY].lacking() == ""
+    assert cluster.nodes[AWAY].unready_reason() == ""
 
 
 def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:

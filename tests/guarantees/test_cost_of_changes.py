@@ -51,7 +51,7 @@ class Scenario:
             for machine in machines:
                 machine.node.on_connected(peer)
             self.hosts.wait(10)
-        self.wait_until(lambda: not any(one.node.lacking() for one in machines))
+        self.wait_until(lambda: not any(one.node.unready_reason() for one in machines))
 
     def remove_worker(self):
         admin = self.cluster.machines[self.contact].node.admin

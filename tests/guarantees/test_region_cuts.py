@@ -92,6 +92,6 @@ def test_a_region_that_serves_local_reads_stays_ready():
     cluster = TwoRegions()
     cluster.configure(b"", conflicts="none", placement="together")
     cluster.cut_link()
-    assert not cluster.nodes[2].lacking()
+    assert not cluster.nodes[2].unready_reason()
     cluster.isolate(2)
-    assert cluster.nodes[2].lacking()
+    assert cluster.nodes[2].unready_reason()

@@ -117,7 +117,7 @@ def test_a_rolling_restart_can_continue_although_a_cached_dns_name_has_hidden_a_
     cluster.connect(1, 2)
     for second in range(60):
         cluster.world.run(1_000)
-        if not cluster.nodes[2].lacking():
+        if not cluster.nodes[2].unready_reason():
             break
         if second == 30:
             cluster.connect(2, 3)

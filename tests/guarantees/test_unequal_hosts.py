@@ -88,7 +88,7 @@ def test_the_large_host_is_ready_only_after_its_refill_and_votes_again():
     held = [cluster.held(number) for number in LARGE]
     replace_disks(cluster)
     for number, keys in zip(LARGE, held, strict=True):
-        cluster.run_until(lambda number=number: not cluster.nodes[number].lacking(), step_ms=1)
+        cluster.run_until(lambda number=number: not cluster.nodes[number].unready_reason(), step_ms=1)
         assert cluster.held(number) == keys
     cluster.world.run(1_000)
     kill(cluster, [1])

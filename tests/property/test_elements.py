@@ -37,7 +37,7 @@ from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, has_data_elements, values
 from quorate.values.expiry.strings import change_expiry
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import context_of
@@ -94,7 +94,7 @@ class Replica:
         return max(now_ms << 16, context_of(self.record).time + 1)
 
     def read(self, now_ms: int) -> GetResult:
-        return got(self.record, 1, now_ms)
+        return get_result(self.record, 1, now_ms)
 
     def write(self, now_ms: int, *changes: Change) -> bool:
         write = ElementWrite(self.record, self.actor, self.time(now_ms), now_ms, self.rules)
@@ -161,7 +161,7 @@ class History:
         rng, name = self.rng, self.rng.choice(self.names)
         if name == COUNTER and rng.random() < 0.4:
             record, known = rng.choice(self.copies[-12:])
-            seen = decode_context(encode_context(got(record, 1, self.now_ms).context))
+            seen = decode_context(encode_context(get_result(record, 1, self.now_ms).context))
             replica.put(self.now_ms, seen, rng.choice([VALUE, TOMBSTONE]))
             self.record_event(replica, known, resets=self.names)
             return
@@ -336,7 +336,7 @@ def test_expired_elements_are_retained_until_any_ttl_extension_must_have_arrived
             now_ms += rng.choice(pauses_ms)
             under_way = [one for one in under_way if now_ms <= one[0] + delay_ms]
             for _, first, record in under_way[:1]:
-                names = counter_totals(got(sync(here.record, record), 1, now_ms))
+                names = counter_totals(get_result(sync(here.record, record), 1, now_ms))
                 assert list(names) == [HASH + b"%03d" % one for one in range(first, field + 1)]
         here.write(now_ms - 1, Change(ASSIGN, EXPIRY, now_ms))
         there = Replica(2, WriteRules())
@@ -353,7 +353,7 @@ def test_repeated_expiries_in_a_partition_keep_a_record_small_and_its_persisted_
     for now_ms in range(1_010, 10_000, 10):
         here.write(now_ms, Change(ADD, FIELDS[1], 1), Change(ASSIGN, EXPIRY, now_ms + 5))
         assert len(here.record.elements) < 520
-    assert counter_totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
+    assert counter_totals(get_result(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 
 @pytest.mark.parametrize("other", ["repaired", "unreachable", "just back"])
@@ -411,7 +411,7 @@ def test_a_large_collection_of_counters_can_be_reset_in_batches() -> None:
     now_ms = 1_002 + DELIVERY_MS
     here.write(now_ms, *[Change(REMOVE, field) for field in fields[half:]])
     there.write(now_ms, *[Change(ADD, field, 1) for field in fields[half:]])
-    assert counter_totals(got(sync(here.record, there.record), 1, now_ms)) == dict.fromkeys(
+    assert counter_totals(get_result(sync(here.record, there.record), 1, now_ms)) == dict.fromkeys(
         [fields[0], *fields[half:]], 1
     )
 
@@ -446,7 +446,7 @@ def test_a_nearly_full_counter_record_can_be_deleted_after_a_ttl_change() -> Non
     here.set_lifetime(1_002, 9_000)
     here.write(1_003, Change(CLEAR, b""))
     there.write(1_004, Change(ADD, fields[-1], 1))
-    assert counter_totals(got(sync(here.record, there.record), 1, 1_005)) == {fields[-1]: 1}
+    assert counter_totals(get_result(sync(here.record, there.record), 1, 1_005)) == {fields[-1]: 1}
 
 
 def test_a_counter_reset_stays_exact_however_late_the_other_side_of_a_partition_returns() -> None:
@@ -456,7 +456,7 @@ def test_a_counter_reset_stays_exact_however_late_the_other_side_of_a_partition_
     here.write(1_001, Change(ASSIGN, FIELDS[0], b"0"))
     away.write(1_002, Change(ADD, FIELDS[0], 1))
     here.write(10 * RESETS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert counter_totals(got(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
+    assert counter_totals(get_result(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
 
 
 def test_old_format_increments_expire_only_with_their_string() -> None:
@@ -466,6 +466,6 @@ def test_old_format_increments_expire_only_with_their_string() -> None:
     )
     here = Replica(2, WriteRules(1_000))
     here.record = Record({1: 257}, [Sibling(1, 1, time, b"100")], elements)
-    assert [(one.value, one.expiry_ms) for one in got(here.record, 1, 5_000).siblings] == [(b"30", 0)]
+    assert [(one.value, one.expiry_ms) for one in get_result(here.record, 1, 5_000).siblings] == [(b"30", 0)]
     here.write(5_000, Change(ADD, COUNTER, 1))
-    assert [(one.value, one.expiry_ms) for one in got(here.record, 1, 50_000).siblings] == [(b"31", 0)]
+    assert [(one.value, one.expiry_ms) for one in get_result(here.record, 1, 50_000).siblings] == [(b"31", 0)]

@@ -28,7 +28,7 @@ from quorate.values.expiry.fields import assignment, assignments
 from quorate.values.pages import layout
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.page_set import PageSet
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import context_of
 from tests.support.project.sampling import examples
@@ -121,7 +121,7 @@ def test_batched_in_memory_changes_give_the_same_value_as_changes_written_one_by
             assert shown(pages, opened.record(6)) == expected
         if opened.kind == COUNTER:
             continue
-        found = got(single.record and layout.unpaged(pages, single.record), 0, 1_000)
+        found = get_result(single.record and layout.unpaged(pages, single.record), 0, 1_000)
         stored, begin = Members(found.collection.elements if found.collection else ()), step[1][0]
         members = opened.members
         assert len(members) == len(stored)
@@ -133,6 +133,6 @@ def test_batched_in_memory_changes_give_the_same_value_as_changes_written_one_by
 
 
 def shown(pages, record):
-    found = got(record and layout.unpaged(pages, record), 0, 1_000)
+    found = get_result(record and layout.unpaged(pages, record), 0, 1_000)
     value = list(assignments(found.collection.elements)) if found.collection else [one.value for one in found.siblings]
     return found.found, found.own_expiry_ms, value

@@ -31,7 +31,7 @@ from quorate.values.elements.changes import Change
 from quorate.values.elements.merge import unseen_elements
 from quorate.values.pages import layout
 from quorate.values.pages.selections import LongSelection
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.plain.second_round import conflict_report
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import WriteRules
@@ -74,7 +74,7 @@ class Key:
         return layout.unpaged(self.storage.pages.of(self.key), record)
 
     def context(self, version: int) -> Context:
-        return got(self.versions[version % len(self.versions)], key_hash(self.key), 0).context
+        return get_result(self.versions[version % len(self.versions)], key_hash(self.key), 0).context
 
     def put(self, record: Record, request: PutRequest, first: tuple[Record, Context] | None = None) -> Any:
         """Return the result of the put, or its refusal."""

@@ -28,7 +28,7 @@ from quorate.values.pages.long_edits import LongEdit
 from quorate.values.pages.page_log import encode_entry, pages_in
 from quorate.values.pages.page_set import LEAF, PageSet, Row
 from quorate.values.pages.selections import Selection, filter_tree, filter_tree_in_steps
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.algebra import sync
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, WriteRules
 from tests.property.paged_records import (
@@ -149,7 +149,7 @@ steps = st.lists(
 
 
 def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int) -> None:
-    found, expected = got(paged, 0, now_ms), got(plain, 0, now_ms)
+    found, expected = get_result(paged, 0, now_ms), get_result(plain, 0, now_ms)
     is_paged = layout.is_paged(paged)
     assert (found.context, found.siblings, found.own_expiry_ms) == (
         # A paged read has no counter totals in its context, so the marks are not compared.

@@ -23,7 +23,7 @@ from quorate.values.elements.changes import ASSIGN, DELETE, Change
 from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, values
 from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.algebra import sync
 from quorate.values.versions.write_rules import WriteRules
 from tests.property.paged_records import (
@@ -54,7 +54,7 @@ SHARED_COUNTER_STEPS = [("add", 0, range(8)), ("merge", 1, 0), ("add", 1, range(
 
 
 def visible_values(pages: PageSet, record: Record, now_ms: int) -> object:
-    found = got(record, 0, now_ms)
+    found = get_result(record, 0, now_ms)
     if found.collection is None:
         return [one.value for one in found.siblings]
     elements = found.collection.elements

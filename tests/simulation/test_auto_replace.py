@@ -47,7 +47,7 @@ class Hosts(Cluster):
         self.spares = Spares(self)
         self.spares.start_when_added()
         self.each(self.start, *sorted(self.names()))
-        self.wait(lambda: self.whole() and not self.last.node.lacking())
+        self.wait(lambda: self.whole() and not self.last.node.unready_reason())
         for index in range(1, spares + 1):
             self.spares.add(f"s{index}", 2, region=self.machines[1].own.region)
         for key in KEYS:

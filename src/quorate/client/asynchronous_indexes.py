@@ -393,7 +393,7 @@ class Changes:
                     continue
                 if not self._follow:
                     return
-                if changes or not await self._wait_for_change(waiter := waiter or self._calls.apart()):
+                if changes or not await self._wait_for_change(waiter := waiter or self._calls.with_own_connections()):
                     await self._calls.sleep(POLL_MS / 1000)
         finally:
             if waiter is not None:

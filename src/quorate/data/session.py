@@ -343,7 +343,7 @@ class Session:
     def _send_put(self, gave_up: GaveUp, request: PutRequest, reply: PutReply) -> None:
         is_pop = self.settings.has_left is not never and bool(request.changes)
         if is_pop and not self.is_consensus_key((request.bucket, request.key)):
-            request, reply = self.store.attend(request, reply, self.settings.has_left)
+            request, reply = self.store.guard_pop(request, reply, self.settings.has_left)
         send_write(self.store.put, gave_up, request, reply)
 
     async def change_expiry(self, request: ExpiryRequest) -> ExpiryResult:

@@ -4,7 +4,7 @@ from typing import Protocol
 
 
 class Host(Protocol):
-    def lacking(self) -> str:
+    def unready_reason(self) -> str:
         """The reason why clients should use another host; empty if this one is ready."""
 
     async def scrape(self, with_usage: bool) -> tuple[str, bytes] | None:

@@ -30,7 +30,7 @@ from quorate.values.consensus.records import CLOCK_ENTRIES_MAX, latest, pending_
 from quorate.values.elements.elements import COUNTER, has_data_elements, value_elements
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import are_paged, paged_in
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.algebra import sync
 from quorate.values.versions.losers import without_losers
 
@@ -126,7 +126,7 @@ def _may_have_dropped_actor(clock: VersionVector, other: VersionVector) -> bool:
 def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
     """Classify a key by comparing its backed-up `record` with `found`, a read after the restore. It counts as restored
     if readers see at least one of the backup's values, elements or increments."""
-    backed_up = got(record, 0, now_ms)
+    backed_up = get_result(record, 0, now_ms)
     if not backed_up.found:
         return "tombstones"
     if not found.found:

@@ -201,7 +201,9 @@ class KeyStore(Protocol):
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         """Fetch the `missing` pages of a large collection from other nodes."""
 
-    def attend(self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]) -> tuple[PutRequest, PutReply]:
+    def guard_pop(
+        self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]
+    ) -> tuple[PutRequest, PutReply]:
         """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
@@ -256,7 +258,7 @@ class ClusterMember(Protocol):
         """Make sure that this node's ring is up to date. Replies with None once two things hold: its ring is at least
         as new as any that a majority had when the call began, and a majority has its ring."""
 
-    def lacking(self) -> str:
+    def unready_reason(self) -> str:
         """Return the reason why this node is not ready for clients, or an empty string if it is ready
         (`node.admin.reports.readiness`)."""
 

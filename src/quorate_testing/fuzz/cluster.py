@@ -166,7 +166,9 @@ class FuzzCluster:
     def _expect_service(self, when: str) -> None:
         if not self.wait_until(self.whole, RECOVERY_LIMIT_MS):
             reasons = {
-                number: "down" if machine.node is None else machine.node.read_only_mode.reason or machine.node.lacking()
+                number: "down"
+                if machine.node is None
+                else machine.node.read_only_mode.reason or machine.node.unready_reason()
                 for number, machine in self.machines.items()
             }
             self.faults.add(f"not all nodes serve {when}: {reasons}")

@@ -86,7 +86,7 @@ def disk_states(cluster, node=1):
 
 
 def is_whole(cluster):
-    return not any(node.lacking() or node.peers.unusable() for node in cluster.nodes.values())
+    return not any(node.unready_reason() or node.peers.unusable() for node in cluster.nodes.values())
 
 
 def hang(cluster, disks, number):
@@ -110,7 +110,7 @@ def test_writes_through_other_hosts_do_not_wait_for_a_faulty_disk(sync_ms, confl
     assert write_for(cluster, others, 8_000) < SLOW_SYNC_MS
     assert cluster.nodes[faulty].ports.counters.get("group_takeovers") == takeovers
     assert disk_states(cluster, others[0])[faulty - 1] == ("hung" if sync_ms > HUNG_SYNC_MS else "slow")
-    assert bool(cluster.nodes[faulty].lacking()) == (sync_ms > HUNG_SYNC_MS)
+    assert bool(cluster.nodes[faulty].unready_reason()) == (sync_ms > HUNG_SYNC_MS)
 
 
 @pytest.mark.parametrize("conflicts", CONFLICTS)
@@ -162,7 +162,7 @@ def test_a_ring_change_does_not_wait_for_a_hung_disk_that_was_idle(conflicts, un
     disks[3].sync_ms = inf
     assert not isinstance(reply := cluster.call(1, command), Exception), reply
     assert cluster.call(2, "GET b:k") == (None if command.startswith("FLUSH") else b"v")
-    cluster.run_until(cluster.nodes[3].lacking, limit_ms=2 * HUNG_SYNC_MS)
+    cluster.run_until(cluster.nodes[3].unready_reason, limit_ms=2 * HUNG_SYNC_MS)
 
 
 def test_a_change_through_the_hung_node_fails_and_is_not_retried_for_ever():
@@ -310,7 +310,7 @@ def test_a_node_that_cannot_withdraw_reports_its_disk_and_still_reads(more):
     disks[1].sync_ms = inf
     cluster.nodes[1].disk_health.test()
     cluster.world.run(UNRESPONSIVE_MS + 500)
-    assert "disk" in cluster.nodes[1].lacking() and disk_states(cluster)[0] == "hung"
+    assert "disk" in cluster.nodes[1].unready_reason() and disk_states(cluster)[0] == "hung"
     assert cluster.call(1, "GET b:k") == b"v"
     assert not cluster.count_sent((DiskNotice, SyncProbe))
     disks[1].sync_ms = 1

@@ -127,7 +127,7 @@ def test_a_restore_outlasts_a_power_cut_and_stays_reachable():
     cluster.world.run(90_000)
     for node in cluster.nodes:
         assert is_loading(cluster.call(node, "GET b:k")) and is_loading(cluster.call(node, "INCR other:k"))
-        assert b"loading:1" in cluster.call(node, "INFO persistence") and not cluster.nodes[node].lacking()
+        assert b"loading:1" in cluster.call(node, "INFO persistence") and not cluster.nodes[node].unready_reason()
         assert [one.id for one in ask(cluster, ShowStatus(), node).restores] == [number]
     ask(cluster, FinishRestore(number), node=2)
     assert cluster.call(3, "INCR b:k") == 101 and not ask(cluster, ShowStatus()).restores

@@ -49,7 +49,7 @@ def test_nodes_with_full_disks_refuse_only_writes_that_add_data(conflicts: str) 
     removals = [("DEL", "a"), ("DEL", "b", "c"), ("GETDEL", "d"), ("EXPIRE", "e", 9), ("SREM", "set", "x")]
     assert [client.call(*removal) for removal in removals] == [1, 2, b"v", 1, 1]
     assert client.call("MGET", "a", "b", "d", "f", "new") == [None, None, None, b"v", None]
-    assert [(node.admin.inspection.report().document["state"], node.lacking()) for node in nodes.values()] == [
+    assert [(node.admin.inspection.report().document["state"], node.unready_reason()) for node in nodes.values()] == [
         ("fenced", "")
     ] * 3
 

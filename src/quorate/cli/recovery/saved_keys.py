@@ -20,7 +20,7 @@ from quorate.values.collections.members import Members, PagedMembers
 from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.consensus.records import encode_consensus_record, trace_in
 from quorate.values.expiry.key_epochs import has_live_value
-from quorate.values.plain.results import got, record_of
+from quorate.values.plain.results import get_result, record_of
 
 
 def began_ms(backup: Backup) -> int:
@@ -37,7 +37,7 @@ class SavedKey(NamedTuple):
     """True if a transaction may have written it together with other keys."""
 
 
-ABSENT: Final = SavedKey(got(None, 0, 0), Members(), KeyState(0, BUCKET, b""), False, False)
+ABSENT: Final = SavedKey(get_result(None, 0, 0), Members(), KeyState(0, BUCKET, b""), False, False)
 
 
 class SavedBucket:
@@ -62,13 +62,13 @@ class SavedBucket:
     def scan(self) -> Iterator[tuple[bytes, GetResult]]:
         """Yield the keys that had a value."""
         for stored_key, body in self.reader.records():
-            if (found := got(decode_record(body), 0, self._began_ms)).found:
+            if (found := get_result(decode_record(body), 0, self._began_ms)).found:
                 yield split_storage_key(stored_key)[2], found
 
     def _describe(self, body: bytes) -> SavedKey:
         record = decode_record(body)
-        current = got(record, 0, self._now_ms())  # Like the cluster, leave out expired fields and siblings.
-        found = current if current.found else got(record, 0, self._began_ms)
+        current = get_result(record, 0, self._now_ms())  # Like the cluster, leave out expired fields and siblings.
+        found = current if current.found else get_result(record, 0, self._began_ms)
         collection, builder = found.collection, StateBuilder(found)
         members = Members(() if collection is None else collection.elements)
         if collection is not None and collection.is_paged:
@@ -106,7 +106,7 @@ class ExpiredKeys:
 
     def with_expiry(self, body: bytes, own_expiry_ms: int) -> bytes:
         """Return a record with the value that `body` had in the backup, and this expiry (`data.ttls`)."""
-        found = got(decode_record(body), 0, self._began_ms)
+        found = get_result(decode_record(body), 0, self._began_ms)
         expiry_ms = max(0, own_expiry_ms)
         kind = kind_of(expiry_ms, own_expiry_ms != BUCKET)
         siblings = {

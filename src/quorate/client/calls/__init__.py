@@ -38,7 +38,7 @@ class Calls(Protocol):
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
         """Run a batch of commands concurrently. Return each one's reply, or the error that `execute` would raise."""
 
-    def apart(self) -> Calls:
+    def with_own_connections(self) -> Calls:
         """Return a new `Calls` with its own connections and latency estimates, for long polls. The caller closes it."""
 
     async def sleep(self, seconds: float) -> None: ...

@@ -507,7 +507,7 @@ class AsyncCalls:
     def level(self) -> int:
         return self._session.router.level
 
-    def apart(self) -> AsyncCalls:
+    def with_own_connections(self) -> AsyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""
         other = AsyncCalls(self._seeds, self._password, self._given_timeout_ms, self._tls)
         other._session.router = self._session.router.unconnected_copy()

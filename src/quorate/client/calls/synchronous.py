@@ -272,7 +272,7 @@ class SyncCalls:
     def level(self) -> int:
         return self._session.router.level
 
-    def apart(self) -> SyncCalls:
+    def with_own_connections(self) -> SyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""
         other = SyncCalls(self._seeds, self._password, self._given_timeout_ms, self._tls)
         other._session.router = self._session.router.unconnected_copy()

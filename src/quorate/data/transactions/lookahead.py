@@ -11,10 +11,10 @@ from quorate.data.keys import Key
 from quorate.data.session import Session, size_of
 from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetResult
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 _GUESSES_GROWTH_FACTOR: Final = 16
-_ABSENT_KEY_RESULT: Final = got(None, 0, 0)
+_ABSENT_KEY_RESULT: Final = get_result(None, 0, 0)
 
 
 class Lookahead:

@@ -22,11 +22,11 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.values.elements.changes import REQUIRE_TYPE, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.key_transactions import KEY_HOLD_MS_MAX, CommitNeed, KeyTransactionStep, state_of
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.requests import PutRequest
 
 _HOLD_MS_MIN: Final = 50
-_ABSENT: Final = got(None, 0, 0)
+_ABSENT: Final = get_result(None, 0, 0)
 _NO_CHANGES: Final = (Change(REQUIRE_TYPE, COUNTER),)
 _UNANSWERED_TEXT: Final = "the key's coordinator did not answer, and nothing was written; try again"
 

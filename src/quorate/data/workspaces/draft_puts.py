@@ -22,7 +22,7 @@ from quorate.values.elements.elements import COUNTER, EXPIRY
 from quorate.values.expiry.fields import assignments
 from quorate.values.pages.layout import ELEMENT_BYTES, size_of
 from quorate.values.pages.page_set import PageSet
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.requests import PutRequest
 
 _READ_PER_STEP: Final = 2_048
@@ -37,7 +37,7 @@ def put_for_draft(
     `may_adopt` allows the put to install a prebuilt tree of pages, which only the put that decides the transaction may
     do. Raises `PagesMissing`, or `CallerError` if one put cannot hold the changes.
     """
-    after = got(draft.full_record(), 0, now_ms)
+    after = get_result(draft.full_record(), 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
     expiry_ms, done = draft.expiry_ms, draft.changes[: draft.changed][::-1]

@@ -16,7 +16,7 @@ from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.pages.layout import join_elements
 from quorate.values.pages.long_edits import build_tree_in_steps
 from quorate.values.pages.page_set import PageSet
-from quorate.values.plain.results import got, record_of
+from quorate.values.plain.results import get_result, record_of
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import context_of
 
@@ -61,7 +61,7 @@ class Draft:
         return tuple(changes) if len(names) == len(changes) else ()
 
     def read(self, key: bytes, now_ms: int) -> GetResult:
-        found = got(self.record, key_hash(key), now_ms)
+        found = get_result(self.record, key_hash(key), now_ms)
         if self.element_list is not None and found.collection is not None:
             return replace(found, collection=replace(found.collection, elements=self.element_list.as_tuple()))
         return found

@@ -72,7 +72,7 @@ class AdminCommands:
             sweep=upkeep.scrub.report,
             transfer=ring_service.plan_bootstrap.report,
             out_of_touch=ring_service.out_of_touch_advice,
-            lacking=self.readiness.lacking,
+            lacking=self.readiness.unready_reason,
             groups=groups.report,
             history=lambda: self.history.report(),  # noqa: PLW0108 - built below
         )

@@ -7,7 +7,7 @@ from quorate.base.errors import StorageError
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.common.context import NodeContext
 from quorate.values.crdt.removals import replicas_to_overlap
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.requests import PutRequest
 
 
@@ -63,4 +63,4 @@ def _holds_value(node: NodeContext, key: bytes) -> bool:
         record = node.storage.records.previous(key).record
     except StorageError:
         return False
-    return got(record, 0, node.ports.clock.wall_ms()).found
+    return get_result(record, 0, node.ports.clock.wall_ms()).found

@@ -21,7 +21,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.messages import LocalRead
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 WaitForDisk = Callable[[GetRequest, GetReply, Callable[[Any, Any], None]], bool]
 """`ColdRequests.parks_local_read`."""
@@ -109,7 +109,7 @@ class LocalGet(GetOperation):
     def _conclude(self, record: Record | None) -> int:
         if record is not None and len(record.siblings) > 1:
             record = self.parts.storage.values.resolved(record)
-        return self._answer(got(record, key_hash(self.key), self.parts.ports.clock.wall_ms()))
+        return self._answer(get_result(record, key_hash(self.key), self.parts.ports.clock.wall_ms()))
 
     def _fail(self) -> None:
         left_ms = int(self._remaining_ms())

@@ -76,7 +76,7 @@ class _WaitingServer(HttpServer):
         """Refuse a request without looking at it: an error about its method, path or fields would not be retried."""
         request_id = self.next_request_id()
         headers = {"Retry-After": "1", "Quorate-Request-Id": request_id, "Server": "Quorate"}
-        return problem_response(Problem("unavailable", self.store.lacking(), headers, close=True), request_id)
+        return problem_response(Problem("unavailable", self.store.unready_reason(), headers, close=True), request_id)
 
 
 @contextmanager

@@ -76,7 +76,7 @@ class WorkerHealth:
 
     @property
     def is_ready(self) -> bool:
-        return not self.lacking()
+        return not self.unready_reason()
 
     @property
     def is_hung(self) -> bool:
@@ -95,7 +95,7 @@ class WorkerHealth:
         """True if the host's readiness depends on this worker, because it is neither joining nor leaving."""
         return not self.is_joining and not (self.heartbeat is not None and self.heartbeat.has_left)
 
-    def lacking(self) -> str:
+    def unready_reason(self) -> str:
         """The reason why the worker should get no clients; empty if it is ready."""
         if self.heartbeat is None and self.is_joining and self.is_spare:
             return "waiting as a spare; see `quorate auto-replace`"
@@ -108,7 +108,7 @@ class WorkerHealth:
         if self.keeps_exiting:
             return f"{self.name} has exited {self.recent_exits} times in a row. See the host's log"
         if self.was_ready and self.is_needed and self._unready_s >= limits.WORKER_UNREADY_S:
-            return f"{self.name}: {self.lacking()}"
+            return f"{self.name}: {self.unready_reason()}"
         return ""
 
 
@@ -120,8 +120,8 @@ def judge_host(workers: Sequence[WorkerHealth]) -> HostHealth:
     unready = "" if workers else "this host has no workers"
     if awaited:
         first = awaited[0]
-        cause = first.fault() or f"{first.name}: {first.lacking()}"
+        cause = first.fault() or f"{first.name}: {first.unready_reason()}"
         unready = f"waiting for {len(awaited)} of {len(workers)} workers. {cause}"
     elif stuck := next((worker for worker in needed if worker.has_hung_disk), None):
-        unready = f"{stuck.name}: {stuck.lacking()}"
+        unready = f"{stuck.name}: {stuck.unready_reason()}"
     return HostHealth(unready, "; ".join(fault for worker in needed if (fault := worker.fault())))

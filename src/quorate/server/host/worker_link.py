@@ -78,7 +78,7 @@ class WorkerLink:
         connection.host = self
         return connection
 
-    def lacking(self) -> str:
+    def unready_reason(self) -> str:
         if self._health.degraded and not self._health.unready and not are_other_hosts_degraded(self._node):
             return self._health.degraded
         return self._health.unready
@@ -98,7 +98,9 @@ class WorkerLink:
     def _send_heartbeat(self) -> float:
         node = self._node
         has_hung_disk = bool(node.disk_health.hang())
-        self._channel.send(Heartbeat(node.lacking(), has_left=not node.view.is_member, has_hung_disk=has_hung_disk))
+        self._channel.send(
+            Heartbeat(node.unready_reason(), has_left=not node.view.is_member, has_hung_disk=has_hung_disk)
+        )
         return _HEARTBEAT_MS
 
     def _on_notice(self, notice: Notice) -> None:

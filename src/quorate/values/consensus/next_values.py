@@ -52,7 +52,7 @@ from quorate.values.pages.layout import roots_of
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.flattening import flattening_failure
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, sibling_of_earlier_attempt
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.requests import Delivery, PutRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
@@ -219,7 +219,7 @@ class ConsensusValue:
             return Failure("caller", str(error), code=error_code(error))
 
     def _read_current_value(self) -> GetResult:
-        found = got(self.record, self._key_hash, self._clock.wall_ms())
+        found = get_result(self.record, self._key_hash, self._clock.wall_ms())
         if found.collection is not None and self.pages.made:
             self.pages.shown += roots_of(found.collection.elements)
         return found
@@ -257,7 +257,7 @@ class ConsensusValue:
         if request.spares_collection and (failure := flattening_failure(self.record, now_ms)) is not None:
             return failure
         kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, now_ms)
-        if request.inherits_expiry and (own_ms := got(self.record, 0, now_ms).own_expiry_ms) >= 0:
+        if request.inherits_expiry and (own_ms := get_result(self.record, 0, now_ms).own_expiry_ms) >= 0:
             kind, expiry_ms = kind_of(own_ms, True), own_ms
         self._replace_content(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
         return self._done_result()

@@ -26,7 +26,7 @@ from quorate.values.indexes.times import nanoseconds_of
 from quorate.values.intent_types import Pending
 from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.transactions.intents import if_committed
 
 TEXT_BYTES_MAX: Final = 1_024
@@ -171,7 +171,7 @@ def _term_of_item(index: Index, document: dict[str, msgspec.Raw]) -> bytes | Non
 
 def _visible_members(record: Record, pages: PageSet) -> Members:
     """The members of a record's collection as readers see them, ignoring its expiry."""
-    collection = got(record, 0, 0).collection
+    collection = get_result(record, 0, 0).collection
     if collection is None:
         return Members()
     return PagedMembers(pages, collection) if collection.is_paged else Members(collection.elements)

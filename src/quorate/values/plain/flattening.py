@@ -9,12 +9,12 @@ The coordinator checks only its own record. Reading the other replicas first wou
 from quorate.base.failure import Failure
 from quorate.dynamo.versions.record_types import Record
 from quorate.values.elements.media_types import MEDIA_TYPES
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 
 def flattening_failure(record: Record | None, now_ms: int) -> Failure | None:
     """Return the failure of a put that must spare a collection, or None if `record` holds none."""
-    collection = got(record, 0, now_ms).collection if record is not None and record.elements else None
+    collection = get_result(record, 0, now_ms).collection if record is not None and record.elements else None
     if collection is None:
         return None
     media_type = MEDIA_TYPES[collection.elements[0].name[:1]]

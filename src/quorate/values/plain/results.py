@@ -30,7 +30,7 @@ from quorate.values.versions.algebra import live_siblings
 from quorate.values.versions.contexts import client_context, context_of, with_expiry_of, with_shown
 
 
-def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
+def get_result(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
     """Build the result of a get of `record`. `name` is the key's hash. If `shows` is set, the context lists the
     siblings that the client receives."""
     if record is None:

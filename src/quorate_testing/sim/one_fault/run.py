@@ -300,7 +300,9 @@ class OneFaultSimulation:
         cluster = self.cluster
         nodes = [cluster.machines[number].node for number in cluster.awaited_members()]
         is_whole = cluster.whole() and cluster.ring.transition is None
-        return is_whole and all(node is not None and not (node.peers.unusable() or node.lacking()) for node in nodes)
+        return is_whole and all(
+            node is not None and not (node.peers.unusable() or node.unready_reason()) for node in nodes
+        )
 
     def _advance_to_change(self, duration_ms: float) -> None:
         self._next_change_ms = self.now_ms() + duration_ms

@@ -314,7 +314,9 @@ class PeakSimulation:
         cluster = self.cluster
         nodes = [machine.node for machine in cluster.machines.values()]
         is_whole = cluster.whole() and cluster.ring.transition is None
-        return is_whole and all(node is not None and not (node.peers.unusable() or node.lacking()) for node in nodes)
+        return is_whole and all(
+            node is not None and not (node.peers.unusable() or node.unready_reason()) for node in nodes
+        )
 
     def _finish(self, client: Operation[None]) -> None:
         running = self._world.running

@@ -21,7 +21,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.interface.store import KeysRequest
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, HASH, SET, elements_of_type, values
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.base.buckets import BUCKET_ELEMENTS
 from quorate_testing.sim.base.history import History, Violation, WriteEntry
@@ -228,7 +228,7 @@ def check_elements(
     """Check all counters and collections of a run. `finals` has the final record of each key."""
     violations = []
     for key, record in finals.items():
-        result = got(record, 0, 0)
+        result = get_result(record, 0, 0)
         read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *state_of_read(split_storage_key(key)[2], result))
         # After a data loss, a remove may miss the member, and another replica may then restore it.
         knowing = strict and not history.lost_since(key, 0)

@@ -14,7 +14,7 @@ class Restarted(RedisServers):
 
     def __init__(self, listens=True):
         super().__init__(size=4, anti_entropy=True, as_redis=True)
-        self.run_until(lambda: not any(node.lacking() for node in self.nodes.values()), "all nodes are ready")
+        self.run_until(lambda: not any(node.unready_reason() for node in self.nodes.values()), "all nodes are ready")
         self.preferred, self.deputy, self.third = [one.number for one in self.servers[1].topology.view().candidates[:3]]
         self.listener = self.client(self.third, "SUBSCRIBE +switch-master" if listens else "SENTINEL MASTERS")
         self.world.run(500)
@@ -134,7 +134,7 @@ class Follower:
 @pytest.mark.parametrize("change", ["join", "leave", "leave of the Sentinel"])
 def test_a_plan_switches_masters_without_repeating_a_command(change):
     cluster = RedisServers(size=4, anti_entropy=True, as_redis=True)
-    cluster.run_until(lambda: not any(node.lacking() for node in cluster.nodes.values()), "all nodes are ready")
+    cluster.run_until(lambda: not any(node.unready_reason() for node in cluster.nodes.values()), "all nodes are ready")
     master, other, *_ = [one.number for one in cluster.servers[1].topology.view().candidates]
     followers = [Follower(cluster, master if "Sentinel" in change else other, one) for one in (0, 12, 13, 14, 15)]
     cluster.world.run(500)

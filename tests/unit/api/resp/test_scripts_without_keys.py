@@ -17,7 +17,7 @@ redis.register_function('one', function() return 1 end)"""
 
 def start_cluster(size=4, **more):
     cluster = RedisServers(size=size, anti_entropy=True, as_redis=True, **more)
-    cluster.run_until(lambda: not any(node.lacking() for node in cluster.nodes.values()), "all nodes are ready")
+    cluster.run_until(lambda: not any(node.unready_reason() for node in cluster.nodes.values()), "all nodes are ready")
     client = connect(cluster, 1)
     client.pipeline(("FUNCTION", "LOAD", LIBRARY), ("SCRIPT", "LOAD", ADD), ("SCRIPT", "LOAD", GET), "SET warm 1")
     cluster.world.run(3_000)

@@ -20,7 +20,7 @@ FAULTS = {
 @pytest.fixture
 def cluster():
     servers = RedisServers(anti_entropy=True)
-    servers.run_until(lambda: not any(node.lacking() for node in servers.nodes.values()), "all nodes are ready")
+    servers.run_until(lambda: not any(node.unready_reason() for node in servers.nodes.values()), "all nodes are ready")
     return servers
 
 

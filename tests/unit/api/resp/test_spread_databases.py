@@ -23,7 +23,7 @@ NAMES = [f"{prefix.decode()}k" for prefix in PREFIXES]
 @pytest.fixture
 def cluster():
     servers = RedisServers(size=4, anti_entropy=True, as_redis=True)
-    servers.run_until(lambda: not any(node.lacking() for node in servers.nodes.values()), "all nodes are ready")
+    servers.run_until(lambda: not any(node.unready_reason() for node in servers.nodes.values()), "all nodes are ready")
     return servers
 
 
@@ -60,7 +60,7 @@ def test_clients_learn_the_pins_of_databases_although_those_count_as_buckets_wit
 
 def test_a_join_chooses_sources_for_whole_databases_and_not_for_each_partition():
     cluster = RedisServers(anti_entropy=True, as_redis=True, partitions=128)
-    cluster.run_until(lambda: not any(node.lacking() for node in cluster.nodes.values()), "all nodes are ready")
+    cluster.run_until(lambda: not any(node.unready_reason() for node in cluster.nodes.values()), "all nodes are ready")
     client = cluster.client(1, *[f"SET {name} v" for name in NAMES])
     cluster.wait_to_join(4)
     with mock.patch.object(PlanBootstrap, "_is_due", autospec=True, side_effect=PlanBootstrap._is_due) as is_due:

@@ -29,7 +29,7 @@ async def healthz(call: Call) -> web.StreamResponse:
 
 
 async def readyz(call: Call) -> web.StreamResponse:
-    lacking = "this node is stopping" if call.server.closing else (call.connection.host or call.store).lacking()
+    lacking = "this node is stopping" if call.server.closing else (call.connection.host or call.store).unready_reason()
     if lacking:
         # Return the problem instead of raising it, which would log every probe.
         return problem_response(Problem("unavailable", lacking, {"Retry-After": "1"}), call.request_id)

@@ -94,7 +94,7 @@ class MasterReturn:
         if self.is_stopping:
             return False
         # A node that has just left the cluster is not ready, but still forwards commands.
-        return not store.lacking() or all(one.number != store.self_number() for one in store.ring().members)
+        return not store.unready_reason() or all(one.number != store.self_number() for one in store.ring().members)
 
     def _has_work(self, ticks: int = _NEARLY_STABLE_TICKS) -> bool:
         return (self.is_requested or bool(self._movable(ticks))) and self._can_pause()

@@ -60,7 +60,7 @@ class ReplicaRoles:
 
     def expect_reader(self, host: bytes) -> list[bytes]:
         """Answer `READER_QUESTION`."""
-        if self._store.lacking():
+        if self._store.unready_reason():
             return []
         hosts = self._until_ms_by_host
         hosts.pop(host, None)

@@ -185,7 +185,7 @@ class Sentinel:
         return self._is_finishing or self._return.request_pause()
 
     def _is_ready_here(self) -> bool:
-        return not self._tasks.stopped and (self._is_finishing or not self._store.lacking())
+        return not self._tasks.stopped and (self._is_finishing or not self._store.unready_reason())
 
     def _groups(self) -> list[Voters]:
         """Return the group of each database."""

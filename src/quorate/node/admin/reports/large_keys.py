@@ -23,7 +23,7 @@ from quorate.node.common.context import NodeContext
 from quorate.replica.streamer import Chunk, RangeStreamer, partition_range
 from quorate.storage.envelope import unpack
 from quorate.values.key_summary import KeySummary, summary_of
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_PAUSE_MIN_MS: Final = 60_000
@@ -116,7 +116,7 @@ class LargeKeys(Component):
         ):
             return
         _, bucket, name = split_storage_key(key)
-        summary = summary_of(name, got(record, 0, self._ports.clock.wall_ms()))
+        summary = summary_of(name, get_result(record, 0, self._ports.clock.wall_ms()))
         if summary.size_bytes <= self._size_threshold_bytes or not self._view.bucket_epochs.is_live(bucket):
             return
         found = self._largest_keys

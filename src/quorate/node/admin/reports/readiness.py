@@ -63,9 +63,9 @@ class Readiness(Component):
         """Check readiness periodically until the node is ready. Each check also triggers the fetching of missed writes,
         so checks must run even if no load balancer asks for them.
         """
-        return _CHECK_INTERVAL_MS if self.lacking() and not self._was_ready else None
+        return _CHECK_INTERVAL_MS if self.unready_reason() and not self._was_ready else None
 
-    def lacking(self) -> str:
+    def unready_reason(self) -> str:
         """The reason why clients should use another node; empty if this one is ready."""
         if self.is_stopping:
             return "this node is stopping"

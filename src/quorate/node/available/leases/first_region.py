@@ -279,7 +279,7 @@ class FirstRegion:
             done(None)
 
         one.begun = True
-        self._node.queues.do(key, one.request, one.w, one.limit, on_result, has_first_region_lease=True)
+        self._node.queues.submit(key, one.request, one.w, one.limit, on_result, has_first_region_lease=True)
 
     def _left_ms(self, requests: list[WaitingRequest]) -> int:
         return max(1, int(max([one.limit.ends_ms for one in requests]) - self._node.ports.clock.monotonic_ms()))

@@ -175,7 +175,7 @@ class MoveLocks:
         self._locks: dict[bytes, _MoveLock] = {}
         """The locks by storage key, oldest first."""
 
-    def following_up(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply:
+    def with_lock_retries(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply:
         """Wrap `reply` so that a request that meets a lock is retried, and a request to unlock that finds no lock is
         sent to all replicas. Runs on the node that the client is connected to."""
         if may_wait(request):
@@ -313,7 +313,7 @@ class MoveLocks:
             elif result := self._grant_reply(key, lock):
                 reply(result)
             else:
-                node.queues.do(key, queued_request, w, limit, reply)
+                node.queues.submit(key, queued_request, w, limit, reply)
 
         if not node.view.bucket_of(key).uses_consensus:
             lock.holds_ms += first_region_extra_ms(node, request, node.view.placement_of(key))

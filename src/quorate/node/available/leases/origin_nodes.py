@@ -54,11 +54,11 @@ class PendingTakes:
         self._attempts: dict[OriginNode, TakeAttempt] = {}
         """The attempts in flight. Each has its own id, so a prepare for an earlier attempt is refused."""
         self._clients: dict[OriginNode, HasClientLeft] = {}
-        """For each request that `attend` has registered, a function that is True once its client has left."""
+        """For each request that `guard_pop` has registered, a function that is True once its client has left."""
         dispatch = node.peers.dispatch
         dispatch.register({TakePrepare: self._on_prepare, TakePrepareReply: dispatch.on_reply})
 
-    def attend(self, request: PutRequest, reply: PutReply, has_left: HasClientLeft) -> tuple[PutRequest, PutReply]:
+    def guard_pop(self, request: PutRequest, reply: PutReply, has_left: HasClientLeft) -> tuple[PutRequest, PutReply]:
         """Register `has_left` for a pop or GETDEL, so that nothing is taken after its client disconnects.
 
         The returned request carries an id in `origin_node`. For each attempt, `open` uses that id to look up

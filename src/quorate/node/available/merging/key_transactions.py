@@ -37,7 +37,7 @@ from quorate.values.elements.changes import CLEAR, DELETE, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
 from quorate.values.key_transactions import CommitNeed, KeyTransactionStep, state_of
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.write_rules import WriteRules
 
 _NO_MAJORITY_TEXT: Final = (
@@ -49,7 +49,7 @@ Done = Callable[[bytes], None]
 
 
 def _shown(node: NodeContext, key: bytes, record: Record | None) -> GetResult:
-    return got(record, key_hash(key), node.ports.clock.wall_ms())
+    return get_result(record, key_hash(key), node.ports.clock.wall_ms())
 
 
 class _Hold:
@@ -78,7 +78,7 @@ class KeyTransactions:
                 self._release(key, hold)
             self.leases.first_region.submit(key, request_of(put), put.w, put.limit, put.reply)
         elif hold is None:
-            node.queues.do(key, put.request, put.w, put.limit, put.reply)
+            node.queues.submit(key, put.request, put.w, put.limit, put.reply)
         else:
             del self._holds[key]
             one = WaitingRequest(node.parts, put.request, put.w, put.limit, put.reply)

@@ -49,7 +49,7 @@ class MergingPath(Path):
                 put.limit.last_for(put.timeout_ms)
             if takes_data(request.changes):
                 request, reply = self.leases.pending_takes.open(request, reply, put.limit)
-            put.request, put.reply = request, self.leases.locks.following_up(request, put.limit, reply)
+            put.request, put.reply = request, self.leases.locks.with_lock_retries(request, put.limit, reply)
         return True
 
     def _is_good_coordinator(self, put: Put) -> bool:
@@ -99,7 +99,7 @@ class MergingPath(Path):
         elif placement.first_sides and takes_data(request.changes):
             self.leases.first_region.submit(put.key, request, put.w, put.limit, put.reply)
         else:
-            node.queues.do(put.key, request, put.w, put.limit, put.reply)
+            node.queues.submit(put.key, request, put.w, put.limit, put.reply)
 
     def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Apply the waiting writes together. Those that were queued while the bucket had `conflicts=none` fail."""

@@ -20,14 +20,14 @@ from quorate.node.common.requests.rules import rules_of
 from quorate.node.common.writes.late_attempts import question_about
 from quorate.storage.element_types import Expiry
 from quorate.storage.envelope import digest_of
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.plain.unread import context_without_unread
 
 
 def result_of(record: Record | None, key: bytes, now_ms: int, uses_consensus: bool) -> GetResult:
     """The result of a get of `record`. In a `conflicts=none` bucket, the context omits `Context.shown`,
     because clients compare contexts for equality there."""
-    return got(record, key_hash(key), now_ms, not uses_consensus)
+    return get_result(record, key_hash(key), now_ms, not uses_consensus)
 
 
 def without_expired_in_context(

@@ -116,7 +116,7 @@ class KeyQueues:
         self.waiting: dict[bytes, list[WaitingRequest]] = {}
         """For each storage key with a running operation, the requests that wait for it to end."""
 
-    def do(
+    def submit(
         self,
         key: bytes,
         request: Any,

@@ -16,7 +16,7 @@ from quorate.node.common.context import NodeContext
 from quorate.values.consensus.read_leases import r_without_lease
 from quorate.values.consensus.records import is_being_written
 from quorate.values.expiry.key_epochs import holds_values
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 
 class ConsensusGet(GetOperation):
@@ -81,7 +81,7 @@ class ConsensusGet(GetOperation):
         if record is not None and len(record.siblings) > 1:
             record = self.node.storage.values.resolved(record)
         # Omit `Context.shown`, because clients compare these contexts for equality.
-        result = got(record, key_hash(self.key), self.node.ports.clock.wall_ms(), False)
+        result = get_result(record, key_hash(self.key), self.node.ports.clock.wall_ms(), False)
         if not result.siblings and result.collection is None and record is not None and holds_values(record):
             return self._ask_leader()  # Removing an expired value is a write, so the leader must do it.
         step = self._answer(result)

@@ -144,7 +144,7 @@ class Group:
                 self._requeue_request(reply)
         for read in leader.take_reads(inf):
             get = read.get
-            again = partial(self._node.queues.do, get.key, get.request, get.r, get.limit, get.reply)
+            again = partial(self._node.queues.submit, get.key, get.request, get.r, get.limit, get.reply)
             self._node.ports.scheduler.call_soon(again)
         self.unpark()
 

@@ -18,7 +18,7 @@ from quorate.node.consistent.groups.key_writes import latest_record, needs_no_wr
 from quorate.node.consistent.groups.rounds import Read
 from quorate.node.consistent.groups.service import Groups
 from quorate.values.expiry.key_epochs import has_expired
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 _FREQUENT_GETS_MIN: Final = 64
 """Without a lease, a leader is the cheaper way only for gets that share rounds: at least this many in `LEASE_MS`."""
@@ -54,7 +54,7 @@ class LeaderGets:
         now_ms = clock.wall_ms()
         if held.register is not None and has_expired(held.register, now_ms):
             return False
-        read = Read(get, got(held.register, key_hash(key), now_ms, False), began_ms)
+        read = Read(get, get_result(held.register, key_hash(key), now_ms, False), began_ms)
         group.count_get(began_ms)
         if has_lease:
             node.ports.count("leased_reads")

@@ -49,7 +49,7 @@ class KeyLocks(Protocol):
     """The key locks of commands such as RENAME. They matter here because such a command may have begun while its bucket
     was still always writable."""
 
-    def following_up(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply: ...
+    def with_lock_retries(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply: ...
 
     def admit(self, put: Put, request: PutRequest) -> bool: ...
 
@@ -156,13 +156,13 @@ class GroupPath(Path):
         if get.request.r == get.bucket.n:
             self.groups.loads.load([get.key], get.timeout_ms, partial(self._on_loaded, get, self.view.version))
         else:
-            self.node.queues.do(get.key, get.request, get.r, get.limit, get.reply)
+            self.node.queues.submit(get.key, get.request, get.r, get.limit, get.reply)
 
     def _on_loaded(self, get: Get, version: int, missing: list[int]) -> None:
         if missing and self.view.version == version:  # Under a new ring, the leader loads every key anyway.
             get.reply(self.load.count_failed_get(self._unreachable_failure(get.placement)))
         else:
-            self.node.queues.do(get.key, get.request, get.r, get.limit, get.reply)
+            self.node.queues.submit(get.key, get.request, get.r, get.limit, get.reply)
 
     def _unreachable_failure(self, placement: Placement) -> Failure:
         missing = [voter for voter in placement.read_replicas if not self.peers.usable(voter)]
@@ -175,13 +175,13 @@ class GroupPath(Path):
             return False
         request = request_of(put)
         if not put.is_routed and request.changes:
-            put.reply = self._locks.following_up(request, put.limit, put.reply)
+            put.reply = self._locks.with_lock_retries(request, put.limit, put.reply)
         return True
 
     def coordinate_put(self, put: Put) -> None:
         request = request_of(put)
         if not request.changes or self._locks.admit(put, request):
-            self.node.queues.do(put.key, request, put.w, put.limit, put.reply)
+            self.node.queues.submit(put.key, request, put.w, put.limit, put.reply)
 
     def _is_good_coordinator(self, put: Put) -> bool:
         return not self._is_read_only_for(put) and self.groups.leads(put.placement, put.key, put.is_routed)

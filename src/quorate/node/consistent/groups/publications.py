@@ -31,7 +31,7 @@ from quorate.replica.consensus.outbox import Outgoing
 from quorate.replica.consensus.tail import Tail, is_same_term
 from quorate.values.consensus.next_values import ConsensusValue, Result
 from quorate.values.consensus.record_types import NO_BALLOT, Ballot
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.intents import Blocked
 from quorate.values.transactions.protocol import Publication, Publisher, is_repeatable
@@ -56,7 +56,7 @@ def is_repeated_silently(request: PutRequest) -> bool:
 def publications_of(request: PutRequest, result: Result | Blocked, value: ConsensusValue) -> list[Publication]:
     if not isinstance(result, PutResult) or not result.done:
         return []
-    is_gone = bool(request.changes) and not got(value.record, 0, value.now_ms()).found
+    is_gone = bool(request.changes) and not get_result(value.record, 0, value.now_ms()).found
     return [Publication(request.publication, (request, result), is_gone)]
 
 

@@ -25,7 +25,7 @@ from quorate.values.consensus.records import is_being_written
 from quorate.values.expiry.key_epochs import has_expired
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.layout import is_paged
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 _REPLY_BYTES_MAX: Final = 1 * MIB
 _TIMEOUT_MS: Final = 250
@@ -100,7 +100,7 @@ class BulkReads:
                 return None
         except msgspec.DecodeError:
             return None
-        found = got(record, key_hash(key), now_ms, False)
+        found = get_result(record, key_hash(key), now_ms, False)
         return None if found.collection is not None and found.collection.fields_expired_ms else found
 
     async def _answer(self, question: BulkRead) -> BulkReadReply:

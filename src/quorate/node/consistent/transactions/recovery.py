@@ -141,7 +141,7 @@ class TransactionRecovery:
         request = PutRequest(*_key_name_of(key), step=step)
         timeout_ms = self._ports.options.request_timeout_ms
         limit = Limit(self._ports.clock, BACKGROUND, timeout_ms)
-        return Wait(lambda resume: self._node.queues.do(key, request, 0, limit, resume))
+        return Wait(lambda resume: self._node.queues.submit(key, request, 0, limit, resume))
 
     def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: float) -> bool:
         if not self._node.peers.connected(intent.coordinator):

@@ -36,7 +36,7 @@ from quorate.values.consensus.records import (
 from quorate.values.intent_types import Intent
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import PageSet, id_of, page_key, rows_in
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.transactions.intents import has_commit_record, if_committed
 
 _READ_TIMEOUT_MS: Final = 5_000
@@ -162,7 +162,7 @@ class SnapshotReader:
                     raise _SnapshotLost(failure) from None
             else:
                 partition, _, name = split_storage_key(key)
-                return Entry(partition, name, got(record, key_hash(key), self._now_ms), pages)
+                return Entry(partition, name, get_result(record, key_hash(key), self._now_ms), pages)
 
     async def _is_committed(self, intent: Intent) -> bool:
         verdict = self._committed_by_transaction.get(intent.transaction)

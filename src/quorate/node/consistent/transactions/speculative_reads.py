@@ -13,7 +13,7 @@ from quorate.node.consistent.groups.service import Groups
 from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.expiry.key_epochs import has_expired
 from quorate.values.intent_types import KeyName
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 
 
 def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetResult | None:
@@ -43,4 +43,4 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
         will_change = (intent is not None and bool(intent.write)) or has_expired(register, now_ms)
         if will_change or register.ballot == NO_BALLOT or len(held.body) > CLIENT_UNCOUNTED_BYTES:
             return None
-    return got(register, key_hash(key), now_ms)
+    return get_result(register, key_hash(key), now_ms)

@@ -36,7 +36,7 @@ from quorate.storage.timer_rows import TimerRows
 from quorate.storage.unsynced_keys import PendingSync, UnsyncedKeys
 from quorate.values.expiry.key_epochs import has_expired, holds_values
 from quorate.values.indexes.declarations import Index
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.delete_causes import was_deleted_as_expired
 
 RESUMABLE_RUNS_MAX: Final = 8
@@ -141,7 +141,7 @@ class Feed(IndexBuild):
         elif old.expired and was_deleted_as_expired(record) and not holds_values(record):
             new = _KeyRow(old.number, content, 0, True)  # The key's entry has already reported this expiry.
         else:
-            found = got(record, 0, now_ms)
+            found = get_result(record, 0, now_ms)
             values = found.siblings if found.collection is None else [found.collection]
             due_ms = min([value.expiry_ms for value in values if value.expiry_ms > now_ms], default=0)
             self._last_number += 1

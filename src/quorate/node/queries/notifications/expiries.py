@@ -33,7 +33,7 @@ from quorate.storage.envelope import unpack
 from quorate.storage.scans import ScanSlice, first_rows
 from quorate.storage.timer_rows import TimerRows
 from quorate.values.expiry.fields import field_expiries
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.delete_causes import was_deleted_as_expired
 
 ROW_KEY_PREFIX: Final = b"expiries "
@@ -134,8 +134,8 @@ class ExpiryTimers:
             record = decode_record(body)
         except msgspec.DecodeError:
             return {}  # Repair will write the record again.
-        found = got(record, 0, self._ports.clock.wall_ms())
-        found = found if found.found else got(record, 0, since_ms)
+        found = get_result(record, 0, self._ports.clock.wall_ms())
+        found = found if found.found else get_result(record, 0, since_ms)
         if not found.found and was_deleted_as_expired(record) and self._node.view.bucket_of(key).uses_consensus:
             # A busy replica may store a value and its tombstone in one batch, and so see only the tombstone.
             return {one.expiry_ms: _KEY_EXPIRES for one in record.siblings if one.expiry_ms > since_ms}

@@ -39,7 +39,7 @@ from quorate.replica.streamer import (
 )
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.consensus.records import pending_in
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.versions.algebra import resolve_last_write_wins
 
 log = logging.getLogger(__name__)
@@ -168,7 +168,9 @@ class Sweep(Component):
                 self._storage.records.merge(copy.key, encode_record(last), True, bucket.synced, no_waiter, None)
             elif _is_collectable(bucket, record, horizon_of(bucket)):
                 dead.append((copy, record))
-            elif self._peers.clocks.is_agreed and hides_expired_fields(got(record, 0, self._ports.clock.wall_ms())):
+            elif self._peers.clocks.is_agreed and hides_expired_fields(
+                get_result(record, 0, self._ports.clock.wall_ms())
+            ):
                 hashes.append(copy.key)
         if dead:
             self._add_to_batches(dead, horizon_of)
@@ -217,4 +219,4 @@ def _has_garbage(bucket: BucketView, record: Record, horizon_ms: int) -> bool:
     """True if the sweep has something to remove from `record` once the horizon is at `horizon_ms`."""
     if _is_collectable(bucket, record, horizon_ms):
         return True
-    return bucket.uses_consensus and bool(record.elements) and hides_expired_fields(got(record, 0, horizon_ms))
+    return bucket.uses_consensus and bool(record.elements) and hides_expired_fields(get_result(record, 0, horizon_ms))

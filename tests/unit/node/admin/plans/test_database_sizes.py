@@ -14,7 +14,7 @@ SIZE = 20_000
 
 def started(size):
     cluster = RedisServers(size=size, anti_entropy=True, as_redis=True)
-    cluster.run_until(lambda: not any(node.lacking() for node in cluster.nodes.values()), "all nodes are ready")
+    cluster.run_until(lambda: not any(node.unready_reason() for node in cluster.nodes.values()), "all nodes are ready")
     return cluster
 
 

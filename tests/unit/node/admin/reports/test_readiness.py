@@ -22,7 +22,9 @@ from tests.unit.node.consistent.groups.group_cluster import group_cluster, read_
 
 
 def ready_nodes(cluster: SmallCluster) -> list[int]:
-    return [number for number, node in cluster.nodes.items() if cluster.ports[number].alive and not node.lacking()]
+    return [
+        number for number, node in cluster.nodes.items() if cluster.ports[number].alive and not node.unready_reason()
+    ]
 
 
 def settle(cluster: SmallCluster) -> None:
@@ -60,7 +62,7 @@ def test_the_other_nodes_can_be_restarted_while_one_node_is_down() -> None:
     cluster.kill(3)
     cluster.kill(2)
     cluster.come_back(2)
-    assert "is waiting briefly for n3" in cluster.nodes[2].lacking()
+    assert "is waiting briefly for n3" in cluster.nodes[2].unready_reason()
     settle(cluster)
     assert ready_nodes(cluster) == [1, 2]
 
@@ -72,8 +74,8 @@ def test_a_restarted_node_is_ready_once_it_has_caught_up() -> None:
         assert isinstance(cluster.put(1, key, b"v"), PutResult)
     cluster.join(3)
     seen = []
-    while cluster.nodes[3].lacking():
-        seen.append(cluster.nodes[3].lacking())
+    while cluster.nodes[3].unready_reason():
+        seen.append(cluster.nodes[3].unready_reason())
         assert ready_nodes(cluster) == [1, 2]
         cluster.world.run(1)
         assert len(seen) < 10_000, "the hints are delivered in the end"
@@ -88,7 +90,7 @@ def test_a_node_that_is_cut_off_is_not_ready() -> None:
     assert ready_nodes(cluster) == [1, 2, 3], "each of them still reaches a second replica"
     cluster.cut(1, 3)
     assert ready_nodes(cluster) == [2, 3]
-    assert "Not connected: n2, n3" in cluster.nodes[1].lacking()
+    assert "Not connected: n2, n3" in cluster.nodes[1].unready_reason()
     cluster.heal()
     settle(cluster)
     assert ready_nodes(cluster) == [1, 2, 3]
@@ -119,7 +121,7 @@ def test_a_side_within_one_zone_is_ready_exactly_if_it_accepts_writes(monkeypatc
     cluster = SmallCluster(size=6, defaults=BucketProperties(**settings))
     cluster.isolate(*side)
     cluster.world.run(2_000)
-    assert {not cluster.nodes[one].lacking() for one in side} == {is_ready}
+    assert {not cluster.nodes[one].unready_reason() for one in side} == {is_ready}
     assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(5)} == {is_ready}
 
 
@@ -136,7 +138,7 @@ def test_a_node_with_an_empty_disk_is_ready_when_it_has_bootstrapped() -> None:
     restart_with_empty_disk(cluster, 2)
     assert not filled(cluster, 2)
     cluster.world.run(10)
-    assert "partitions are being filled" in cluster.nodes[2].lacking()
+    assert "partitions are being filled" in cluster.nodes[2].unready_reason()
     assert ready_nodes(cluster) == [1, 3]
     until_filled(cluster, 2)
     settle(cluster)
@@ -165,14 +167,14 @@ def test_a_failed_disk_makes_a_node_unready_and_a_full_one_does_not() -> None:
         cluster.nodes[number].read_only_mode.enter(Cause.DISK_FULL, "the disk is full")
     assert ready_nodes(cluster) == [1, 2, 3]
     cluster.nodes[1].read_only_mode.enter(Cause.DISK_FAILED, "no such device")
-    assert cluster.nodes[1].lacking() == "this node is in read-only mode: no such device"
+    assert cluster.nodes[1].unready_reason() == "this node is in read-only mode: no such device"
 
 
 def test_a_node_that_may_have_a_restored_disk_is_not_ready_until_peers_confirm_it() -> None:
     cluster = SmallCluster()
     cluster.wipe(1)
     cluster.boot(1)
-    assert cluster.nodes[1].lacking() == cluster.nodes[1].rings.why_not_serving
+    assert cluster.nodes[1].unready_reason() == cluster.nodes[1].rings.why_not_serving
 
 
 def test_a_restarted_node_compares_its_conflicts_none_keys_before_it_is_ready() -> None:
@@ -183,7 +185,7 @@ def test_a_restarted_node_compares_its_conflicts_none_keys_before_it_is_ready() 
     settle(cluster)
     cluster.join(3)
     seen = []
-    while reason := cluster.nodes[3].lacking():
+    while reason := cluster.nodes[3].unready_reason():
         seen.append(reason)
         cluster.world.run(1)
         assert len(seen) < 10_000
@@ -201,7 +203,7 @@ def test_after_a_power_failure_a_node_is_ready_when_it_serves(rebooted):
         cluster.engines[number].lose_power()
     cluster.come_back(*rebooted)
     until_ms = cluster.world.now_ms + STARTUP_WAIT_MS / 2
-    while cluster.nodes[2].lacking():
+    while cluster.nodes[2].unready_reason():
         cluster.world.run(10)
         assert cluster.world.now_ms < until_ms
     assert cluster.nodes[2].consensus.groups.can_vote() and read_both_keys(cluster, 2) == [b"0", b"0"]

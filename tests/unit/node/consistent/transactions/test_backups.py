@@ -8,7 +8,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.merged_records import StoredRecord, merged_records
 from quorate.storage.envelope import unpack
-from quorate.values.plain.results import got
+from quorate.values.plain.results import get_result
 from quorate.values.step_types import Apply, Commit
 from quorate.values.transactions.intents import resolve_for_restore
 from tests.support.clusters.transaction_cluster import TRANSFER, TransactionCluster
@@ -23,7 +23,7 @@ def back_up_records(cluster: TransactionCluster, node: int) -> list[StoredRecord
 def restored_balances(copies: list[list[StoredRecord]]) -> list[int]:
     bodies = {split_storage_key(key)[1:]: body for key, body in merged_records(copies)}
     records = [decode_record(resolve_for_restore(name[1], bodies[name], bodies.get)) for name in sorted(bodies)]
-    return [int(one.value) for record in records for one in got(record, 0, 0).siblings]
+    return [int(one.value) for record in records for one in get_result(record, 0, 0).siblings]
 
 
 def pause_transactions(cluster: TransactionCluster, nodes: list[int]) -> None:
