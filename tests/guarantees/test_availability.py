@@ -132,7 +132,7 @@ def test_two_replicas_answer_a_read_of_a_busy_conflicts_none_key_while_the_third
     cluster.world.run(50)
     node = cluster.nodes[busy]
     key = storage_key(node.router.place(node.view.bucket(b"b"), b"b", name)[0], b"b", name)
-    node.storage.consensus_keys.syncing[key] = 1
+    node.storage.consensus_records.syncing[key] = 1
     cluster.delay_ms[3] = 60_000
     assert cluster.client(1).call("GET", b"b:" + name) == b"value"
 

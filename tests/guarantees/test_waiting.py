@@ -330,12 +330,12 @@ def test_a_node_without_a_majority_says_so_promptly(node, is_silent):
 def test_a_transaction_waits_for_the_pause_of_a_backup():
     cluster, servers = start("none")
     for node in cluster.nodes.values():
-        node.storage.consensus_keys.frozen = True
+        node.storage.consensus_records.frozen = True
     clients = send_work(cluster, servers, "none")
     cluster.world.run(6_000)
     assert not all(client.has_reply() for client in clients)
     for node in cluster.nodes.values():
-        node.storage.consensus_keys.frozen = False
+        node.storage.consensus_records.frozen = False
     assert_served(clients)
     assert_applied(clients[0], "none", 3)
 

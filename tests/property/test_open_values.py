@@ -75,7 +75,7 @@ def request_of(kind, action, members, amount, now_ms):
     return PutRequest(b"b", b"k", b"text") if action == "set" else PutRequest(b"b", b"k", changes=tuple(changes))
 
 
-def make_register_value(record, pages, now_ms, ttl_ms):
+def make_consensus_value(record, pages, now_ms, ttl_ms):
     def next_event(record):
         return make_actor(1 + now_ms // 8 % 2, 1), max(now_ms << LOGICAL_BITS, context_of(record).time + 1)
 
@@ -90,8 +90,8 @@ def test_the_in_memory_fast_path_writes_the_same_record_as_the_general_write_pat
     for now_ms, step in enumerate(steps, 1_000):
         request = request_of(kind, *step, now_ms)
         fast, general = (
-            make_register_value(record, pages, now_ms, ttl_ms),
-            make_register_value(record, pages, now_ms, ttl_ms),
+            make_consensus_value(record, pages, now_ms, ttl_ms),
+            make_consensus_value(record, pages, now_ms, ttl_ms),
         )
         result = fast.apply(request)
         # This placeholder matches no write, but its presence turns the fast path off.
@@ -104,7 +104,7 @@ def test_the_in_memory_fast_path_writes_the_same_record_as_the_general_write_pat
 @given(kinds, steps)
 def test_batched_in_memory_changes_give_the_same_value_as_changes_written_one_by_one(kind, steps):
     pages = PageSet()
-    single = make_register_value(None, pages, 1_000, 0)
+    single = make_consensus_value(None, pages, 1_000, 0)
     opened = single.opened()
     for step in steps:
         request = request_of(kind, *step, 1_000)

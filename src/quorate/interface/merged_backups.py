@@ -5,7 +5,8 @@ other side missed. That is wrong for a key that had `conflicts=none`, in the bac
 bucket's mode is now:
 
 - The backup can hold a Paxos proposal that was never decided. No later write covers it, not even a delete.
-- Such a key drops old actors from its clock (`registers.prune_clock`), so their overwritten values look new.
+- Such a key drops old actors from its clock (`values.consensus.records.prune_clock`), so their overwritten values look
+  new.
 
 Such a record is therefore never combined with another, and only replaces a version that it descends from. The restoring
 node decides this from the copies of all replicas, because a single replica may be out of date.

@@ -123,7 +123,7 @@ class NodeView(ClusterView):
         self.changes.note(metadata, quorums, self._views)
         self.graces_ms = sorted({view.grace_ms for view in self._views.values()})
         """The distinct values of `BucketView.grace_ms`."""
-        self.has_registers = any(view.uses_consensus for view in self._views.values())
+        self.has_consensus_buckets = any(view.uses_consensus for view in self._views.values())
         """True if any bucket has `conflicts=none`."""
 
     def _apply_undo_of_caches(self, versions: KeptVersions) -> None:

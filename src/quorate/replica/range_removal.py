@@ -107,8 +107,8 @@ class RangeRemoval:
     def _delete(self, is_exact: bool) -> None:
         storage = self._storage
         storage.commits.delete_range(*range_of(self._prefix), _bytes_of(self.removed), checkpoint_key(self._partition))
-        for key in [key for key in storage.consensus_keys.open if key.startswith(self._prefix)]:
-            del storage.consensus_keys.open[key]
+        for key in [key for key in storage.consensus_records.open if key.startswith(self._prefix)]:
+            del storage.consensus_records.open[key]
         if is_exact:
             self._trees.forests[self._trees.scheme_of(self._prefix)].subtract(self._partition, self._sums)
             self._subtract_sizes()

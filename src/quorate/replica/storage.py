@@ -67,12 +67,12 @@ class NodeStorage(Storage):
         self.completions = CompletionStore(ports, self.commits)
         self.counted_versions = CountedVersions()
         self.lone_spans = LoneSpans(ports, view, self)
-        self.consensus_keys = ConsensusStore(engine, self.commits, self.records, self.pages, self.recent, view)
+        self.consensus_records = ConsensusStore(engine, self.commits, self.records, self.pages, self.recent, view)
         self.on_merged: Callable[[bytes], None] | None = None
         """Called with a key when a record from repair, a restore or another region has changed its value."""
-        self.tails = TailStore(ports, view, self.commits, self.records, self.consensus_keys, self.cold_reads)
+        self.tails = TailStore(ports, view, self.commits, self.records, self.consensus_records, self.cold_reads)
         self.emptied = EmptiedNote(engine, view)
-        self.withheld = WithheldRecords(ports, view, self.consensus_keys.traced)
+        self.withheld = WithheldRecords(ports, view, self.consensus_records.traced)
 
     def _open_values(self, ports: Ports) -> NodeValues:
         self.pages = PageStore(self.commits, self.cold_reads, ports.clock, ports.count, self._view, self._page_source)
@@ -106,7 +106,7 @@ class NodeStorage(Storage):
         if self._view.discards(key):
             callback(argument, True)
         elif bucket.uses_consensus:
-            self.consensus_keys.learn(key, body, bucket.synced, callback, argument)
+            self.consensus_records.learn(key, body, bucket.synced, callback, argument)
         else:
             super().merge(key, body, bucket, callback, argument)
         if self.on_merged is not None and self.commits.holds(key):
@@ -117,7 +117,7 @@ class NodeStorage(Storage):
     def _admit_new(self, key: bytes, body: bytes, bucket: BucketView) -> bool:
         if not bucket.uses_consensus:
             return self.recent.note_bare_string(key, body) or super()._admit_new(key, body, bucket)
-        return self.on_merged is None and self.consensus_keys.admit_new(key, body)
+        return self.on_merged is None and self.consensus_records.admit_new(key, body)
 
     def is_indexed(self, key: bytes) -> bool:
         return bucket_name(bucket_of_storage_key(key)) in self._node_view.metadata.indexes
@@ -127,7 +127,7 @@ class NodeStorage(Storage):
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
         return super().must_sync_copy(bucket, body) or (
-            bucket.uses_consensus and self.consensus_keys.must_sync_copy(body)
+            bucket.uses_consensus and self.consensus_records.must_sync_copy(body)
         )
 
     def note_deduplication_entries(self, key: bytes, new: Record) -> None:

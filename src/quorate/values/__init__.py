@@ -3,8 +3,8 @@
 Each row may use the rows below it:
 
     indexes        the terms under which an index lists a value
-    transactions   pending writes and commit records in a register
-    registers      the records of `conflicts=none` buckets
+    transactions   pending writes and commit records of a consensus key
+    consensus      the records of consensus keys
     collections    reads, writes and merges of large collections
     plain          puts and gets of whole values
     crdt           writes of counters and collections

@@ -186,7 +186,7 @@ def test_an_export_includes_all_writes_of_a_transaction_that_is_half_applied_at_
     cluster.run_until(lambda: bool(kept))
     client = cluster.client(2)
     client.send(["KV.SNAPSHOT", "b", "OPEN"])
-    cluster.run_until(lambda: all(node.storage.consensus_keys.frozen for node in cluster.nodes.values()))
+    cluster.run_until(lambda: all(node.storage.consensus_records.frozen for node in cluster.nodes.values()))
     assert read_snapshot_values(cluster, 2, client.reply()) == {b"x": b"97", b"y": b"103"}
     assert not any(node.consensus.backup_pause.holds for node in cluster.nodes.values())
 

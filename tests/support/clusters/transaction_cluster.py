@@ -87,7 +87,7 @@ class TransactionCluster(MembershipCluster):
     def pending(self) -> list[Pending]:
         self.apply_tails()
         alive = [node for number, node in self.nodes.items() if self.ports[number].alive]
-        return [pending for node in alive for pending in node.storage.consensus_keys.open.values()]
+        return [pending for node in alive for pending in node.storage.consensus_records.open.values()]
 
 
 def rounds(cluster: TransactionCluster, count: int, *jobs: list[Any]) -> list[list[Any]]:

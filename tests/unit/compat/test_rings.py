@@ -163,7 +163,7 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
     store_ledger(cluster, 3, replace(ledger_of(cluster, 3), ring=cluster.founding))
     traces = traces or Traces({}, ledger_of(cluster, 1).ring.version + 1)
     migrate_and_wait(cluster)
-    assert [node.storage.consensus_keys.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
+    assert [node.storage.consensus_records.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
 
     for number in cluster.nodes:  # Quorate 0.10 proposes rings without the `migration` field.
         cluster.kill(number)
@@ -174,7 +174,7 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
             replace(state, ring=encode_metadata(replace(decode_ring_value(state.ring), migration=msgspec.UNSET), 0)),
         )
     migrate_and_wait(cluster)
-    assert [node.storage.consensus_keys.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
+    assert [node.storage.consensus_records.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
 
 
 @pytest.mark.parametrize(

@@ -172,8 +172,8 @@ async def store(
     if not outside or target in outside or target not in keys:
         return await atomically_if_possible(session, [target, *keys], lambda inside: body(inside, NONE_READ))
     earlier = await _read_in_chunks(session, outside, await elements.get_all(session, outside, kinds))
-    registers = [key for key in keys if key not in earlier]
-    return await atomically(session, registers, lambda inside: body(inside, earlier))
+    inside_keys = [key for key in keys if key not in earlier]
+    return await atomically(session, inside_keys, lambda inside: body(inside, earlier))
 
 
 async def _read_in_chunks(session: Session, keys: Sequence[Key], results: Sequence[GetResult]) -> ReadEarlier:

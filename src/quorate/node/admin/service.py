@@ -159,7 +159,7 @@ class RingService(Component):
                 self._rings.send_ring(number)
         self._storage.trees.on_buckets_changed()
         self._node.sizes.recount.on_ring_changed()
-        self._storage.consensus_keys.traced.on_ring()
+        self._storage.consensus_records.traced.on_ring()
         self._storage.withheld.on_ring()
         self.undo.on_ring()
         self._update_transport_members()

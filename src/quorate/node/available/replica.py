@@ -1,7 +1,6 @@
 """The replica's side of reads and writes. It stores what coordinators send, and reports the versions that they missed.
 
-A *register* is a key of a `conflicts=none` bucket, which is written through consensus. A large collection is stored
-outside its record, in *pages*.
+A large collection is stored outside its record, in *pages*.
 """
 
 from functools import partial
@@ -100,7 +99,7 @@ class ExtendedReplica(Replica):
             return
         stored = self._on_committed
         if flags & FLAG_CONSENSUS:
-            self._storage.consensus_keys.learn(key, body, synced, self._on_committed, origin)
+            self._storage.consensus_records.learn(key, body, synced, self._on_committed, origin)
             return
         conflict: CommitCallback | None = None
         if flags & _WANTS_CONFLICTS_FLAGS:
@@ -180,7 +179,7 @@ class ExtendedReplica(Replica):
         found = conflict_report(flags, record, merged, encode_record(held), last_write_wins, held)
         return None if found is None else conflict_if_paged(key, merged, flags, found)
 
-    # --- Reads of registers ---
+    # --- Reads of consensus keys ---
 
     def on_read(self, member: int, message: Read, age_ms: float) -> None:
         tails = self._storage.tails
@@ -199,18 +198,18 @@ class ExtendedReplica(Replica):
         view = self._node.view
         if not super()._may_answer(key):
             return False
-        if not (view.has_registers and view.bucket_of(key).uses_consensus):
+        if not (view.has_consensus_buckets and view.bucket_of(key).uses_consensus):
             return True
         return not (self._node.abstention.covers(key) or self._storage.tails.grants.may_serve_replaced_keys())
 
     def awaits_sync(self, key: bytes) -> bool:
-        return key in self._storage.consensus_keys.syncing or super().awaits_sync(key)
+        return key in self._storage.consensus_records.syncing or super().awaits_sync(key)
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
         """Send the record. If it belongs to a `conflicts=none` key and is being fsynced, wait for that first: the
         reader treats the reply as a consensus vote, which must survive a power failure.
         """
-        if key in self._storage.consensus_keys.syncing:
+        if key in self._storage.consensus_records.syncing:
             self._storage.commits.wait(True, self._on_synced, (member, reply))
         else:
             super()._send_record(member, key, reply)

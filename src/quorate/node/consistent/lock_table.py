@@ -108,7 +108,7 @@ class LockTable:
 
     def _passes_backup_freeze(self, one: WaitingRequest, step: Step) -> bool:
         """True if `step` may run. Otherwise a backup has paused transactions, and `one` is answered with a failure."""
-        if self._node.storage.consensus_keys.frozen and type(step) not in (Check, Reserve, Release, LockedWrite):
+        if self._node.storage.consensus_records.frozen and type(step) not in (Check, Reserve, Release, LockedWrite):
             one.answer(_BACKUP_RUNNING_FAILURE)
         return not one.answered
 

@@ -87,7 +87,7 @@ def apply_once(
         return OUTCOME_FORGOTTEN
     result = apply_request(value, request)
     if value.record is not None:
-        recent.note_consensus_key(key, listed, value.record, value.operations)
+        recent.note_consensus_write(key, listed, value.record, value.operations)
     return result
 
 

@@ -186,9 +186,9 @@ class _Watchers:
         """
         self._keys_to_check: set[bytes] = set()
         self._task = self._ports.tasks.add("watch-cleanup", self._drop_expired_watches)
-        consensus_keys = node.storage.consensus_keys
-        consensus_keys.watched = self._watches_by_key
-        consensus_keys.on_watched.append(self.check_soon)
+        consensus_records = node.storage.consensus_records
+        consensus_records.watched = self._watches_by_key
+        consensus_records.on_watched.append(self.check_soon)
 
     def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
         key, watch = message.key, (member, message.number)
@@ -221,14 +221,14 @@ class _Watchers:
                 del self._delayed_push_replies[key]
             self._ports.scheduler.call_soon(partial(reply, None))
 
-    def _release_served(self, key: bytes, register: ConsensusRecord | None) -> None:
+    def _release_served(self, key: bytes, record: ConsensusRecord | None) -> None:
         """Release the delayed reply of each push whose version of `key` all blocked pops have read."""
         pops = [entry.seen.clock for entry in self._watches_by_key.get(key, {}).values() if entry.since_ms]
-        has_intent = register is not None and register.pending is not None and register.pending.intent is not None
+        has_intent = record is not None and record.pending is not None and record.pending.intent is not None
         pushes = self._delayed_push_replies[key]
         for reply in list(pushes):
             if pushes[reply] is None and not has_intent:
-                pushes[reply] = {} if register is None else register.clock
+                pushes[reply] = {} if record is None else record.clock
             pushed = pushes[reply]
             if key not in self._last_woken_by_key and all(
                 pushed is not None and descends(seen, pushed) for seen in pops
@@ -251,19 +251,17 @@ class _Watchers:
     def _check_watches(self, key: bytes, written: bool) -> None:
         self._keys_to_check.discard(key)
         try:
-            register = self._groups.latest(self._node.view.placement_of(key), key).register
+            record = self._groups.latest(self._node.view.placement_of(key), key).record
         except StorageError, Overloaded:
             return
-        if register is None or not (holds_values(register) or register.pending):
-            self._keep_absent_watches_asleep(key, {} if register is None else register.clock)
+        if record is None or not (holds_values(record) or record.pending):
+            self._keep_absent_watches_asleep(key, {} if record is None else record.clock)
         if key in self._delayed_push_replies:
-            self._release_served(key, register)
-        if register is None:
+            self._release_served(key, record)
+        if record is None:
             return
         entries = self._watches_by_key.get(key, {})
-        behind = [
-            (one.since_ms, watch) for watch, one in entries.items() if not descends(one.seen.clock, register.clock)
-        ]
+        behind = [(one.since_ms, watch) for watch, one in entries.items() if not descends(one.seen.clock, record.clock)]
         for since_ms, watch in sorted(behind):
             if since_ms and key in self._last_woken_by_key:
                 break

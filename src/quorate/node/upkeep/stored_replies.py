@@ -2,9 +2,9 @@
 
 They are in two places, both in `conflicts=none` buckets:
 
-- A register keeps the replies to forwarded writes and batches (`values.consensus.completions`). Only their sender
-  knows which it still awaits, and such a reply may be the only copy of a popped element. So the sender is asked for a
-  write that changes nothing, but raises its floor.
+- A consensus key keeps the replies to forwarded writes and program batches (`values.consensus.completions`). Only their
+  sender knows which it still awaits, and such a reply may be the only copy of a popped element. So the sender is asked
+  for a write that changes nothing, but raises its floor.
 - The completion records of DynamoDB's updates and of HTTP requests are values. They are rewritten without the replies,
   and with the ids, so a retry gets an unknown outcome and does not run twice.
 

@@ -1,4 +1,4 @@
-"""This node's *registers*: the records of `conflicts=none` keys.
+"""Stores this node's records of consensus keys.
 
 Records come from a replica group's log (its *tail*), or from repair and transfer. A record is stored only if its ballot
 is higher than the local copy's. A node that may have lost records *abstains*: its copies do not count towards a
@@ -38,30 +38,29 @@ from quorate.values.transactions.intents import has_commit_record
 
 
 class Held:
-    """This node's record of a `conflicts=none` key, encoded and decoded. `register` is None if the key is absent."""
+    """This node's record of a consensus key, encoded and decoded. `record` is None if the key is absent."""
 
-    __slots__ = ("ballot", "body", "digest", "marker", "register")
+    __slots__ = ("ballot", "body", "digest", "marker", "record")
 
-    def __init__(self, register: ConsensusRecord | None, marker: int, digest: int, body: bytes) -> None:
-        self.register = register
+    def __init__(self, record: ConsensusRecord | None, marker: int, digest: int, body: bytes) -> None:
+        self.record = record
         self.marker = marker
         self.digest = digest
         self.body = body
-        self.ballot = NO_BALLOT if register is None else register.ballot
+        self.ballot = NO_BALLOT if record is None else record.ballot
 
 
 _decode_head: Final = msgspec.msgpack.Decoder(ConsensusHead).decode
 _ABSENT_RECORD: Final = Held(None, 0, ABSENT_DIGEST, b"")
 _CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
-"""Maximum encoded size of a register in the cache of decoded registers."""
+"""Maximum encoded size of a record in the cache of decoded records."""
 _DECODED_CACHE_BYTES_MAX: Final = 2 * MIB
 _DECODED_ENTRY_BYTES: Final = 512
 """Estimated memory of one cache entry, in addition to its encoded size."""
 
 
 class ConsensusStore:
-    """Reads and writes the records of `conflicts=none` keys (*registers*), and tracks their pending syncs and open
-    transactions."""
+    """Reads and writes the records of consensus keys, and tracks their pending syncs and open transactions."""
 
     def __init__(
         self,
@@ -112,7 +111,7 @@ class ConsensusStore:
             stored = self._records.read(key)
             if stored is None:
                 return _ABSENT_RECORD
-            return Held(self._decode_consensus_record(key, stored[2]), stored[1], stored[0], stored[2])
+            return Held(self._decode_cached(key, stored[2]), stored[1], stored[0], stored[2])
         except (DamagedRecord, msgspec.DecodeError) as error:
             for listener in self.on_damaged:
                 listener(key)
@@ -121,7 +120,7 @@ class ConsensusStore:
     def unstored(self, key: bytes, body: bytes) -> Held:
         """Decode a record that is in a replica group's log, but not yet in storage. Raises `DamagedRecord`."""
         try:
-            return Held(self._decode_consensus_record(key, body), 0, 0, body)
+            return Held(self._decode_cached(key, body), 0, 0, body)
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
 
@@ -129,16 +128,16 @@ class ConsensusStore:
         """Store a decided record from a replica group's log, unless the local record is newer. Raises
         `StorageError`."""
         try:
-            register = self._cached_record(key, body) or decode_consensus_record(body)
+            record = self._cached_record(key, body) or decode_consensus_record(body)
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
-        replaced = self._replaced_by(key, register)
+        replaced = self._replaced_by(key, record)
         if replaced is not None:
             digest, ballot, operations = replaced
-            if may_skip_ids(operations, register.operations):
-                history = tail.history_of(key, ballot, register.ballot)
-                operations = self._follow_ids(key, operations, history, register.operations)
-            self._recent_operations.note_consensus_key(key, operations, register, register.operations)
+            if may_skip_ids(operations, record.operations):
+                history = tail.history_of(key, ballot, record.ballot)
+                operations = self._follow_ids(key, operations, history, record.operations)
+            self._recent_operations.note_consensus_write(key, operations, record, record.operations)
             self.note_pending(key, body)
             self._records.queue(key, body, 0, digest)
             if key in self.watched:
@@ -148,14 +147,14 @@ class ConsensusStore:
     def note_inherited(self, key: bytes, latest: Held, tail: Tail, term: Ballot) -> None:
         """Remember the operation ids that `key` has dropped in the unapplied entries of the terms before `term`.
         Otherwise a new leader would apply a retry of one of those writes again. Raises `StorageError`."""
-        if len(operations_of(latest.register)) < CONSENSUS_OPERATIONS_MAX:
+        if len(operations_of(latest.record)) < CONSENSUS_OPERATIONS_MAX:
             return
         held = self._stored_unless_damaged(key)
         history = tail.history_of(key, held.ballot, term)
         if history:
             last = _operations_in(history.pop())
             self._recent_operations.note_dropped(
-                key, self._follow_ids(key, operations_of(held.register), history, last), last
+                key, self._follow_ids(key, operations_of(held.record), history, last), last
             )
 
     def _follow_ids(
@@ -171,21 +170,21 @@ class ConsensusStore:
         self._recent_operations.note_dropped(key, self._follow_ids(key, earlier, history[:middle], between), between)
         return self._follow_ids(key, between, history[middle + 1 :], later)
 
-    def _replaced_by(self, key: bytes, register: ConsensusRecord) -> tuple[int, Ballot, tuple[int, ...]] | None:
-        """Return the digest, ballot and operation ids of the stored record that `register` will replace. Returns None
-        if `register` is not newer than the stored record."""
+    def _replaced_by(self, key: bytes, record: ConsensusRecord) -> tuple[int, Ballot, tuple[int, ...]] | None:
+        """Return the digest, ballot and operation ids of the stored record that `record` will replace. Returns None
+        if `record` is not newer than the stored record."""
         try:
             stored = self._records.read(key)
             if stored is None:
                 return ABSENT_DIGEST, NO_BALLOT, ()
             head: ConsensusHead = _decode_head(stored[2])
-            if NO_BALLOT < head.ballot < register.ballot:
+            if NO_BALLOT < head.ballot < record.ballot:
                 return stored[0], head.ballot, head.operations
         except DamagedRecord, msgspec.DecodeError:
             pass  # The record is damaged, or has no ballot.
         held = self._stored_unless_damaged(key)
-        if held.register is None or is_later(register, held.register):
-            return held.digest, held.ballot, operations_of(held.register)
+        if held.record is None or is_later(record, held.record):
+            return held.digest, held.ballot, operations_of(held.record)
         return None
 
     def _stored_unless_damaged(self, key: bytes) -> Held:
@@ -194,25 +193,25 @@ class ConsensusStore:
         except DamagedRecord:
             return _ABSENT_RECORD
 
-    def _decode_consensus_record(self, key: bytes, body: bytes) -> ConsensusRecord:
-        """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
-        register = self._cached_record(key, body)
-        if register is None:
-            register = decode_consensus_record(body)
-            self.remember(key, body, register)
-        return register
+    def _decode_cached(self, key: bytes, body: bytes) -> ConsensusRecord:
+        """Decode a record, using the cache. Raises `msgspec.DecodeError`."""
+        record = self._cached_record(key, body)
+        if record is None:
+            record = decode_consensus_record(body)
+            self.remember(key, body, record)
+        return record
 
     def _cached_record(self, key: bytes, body: bytes) -> ConsensusRecord | None:
         known: Any = self._decoded_cache.get(key) or self._older_decoded_cache.get(key)
         return None if known is None or known[0] != body else known[1]
 
-    def remember(self, key: bytes, body: bytes, register: ConsensusRecord) -> None:
-        """Cache `register` as the decoded form of `body`, unless it is large."""
+    def remember(self, key: bytes, body: bytes, record: ConsensusRecord) -> None:
+        """Cache `record` as the decoded form of `body`, unless it is large."""
         if len(body) > _CACHED_RECORD_BYTES_MAX:
             return
         known: Any = self._decoded_cache.get(key) or self._older_decoded_cache.pop(key, None)
         self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
-        self._decoded_cache[key] = (body, register)
+        self._decoded_cache[key] = (body, record)
         while self._decoded_bytes > _DECODED_CACHE_BYTES_MAX:
             if not self._older_decoded_cache:
                 self._older_decoded_cache, self._decoded_cache = self._decoded_cache, self._older_decoded_cache
@@ -223,7 +222,7 @@ class ConsensusStore:
         """Remove the record of `key` if it has this digest."""
         held = self.held(key)
         if held.digest == digest:
-            self._recent_operations.note_unlisted(key, operations_of(held.register))
+            self._recent_operations.note_unlisted(key, operations_of(held.record))
         return self._records.remove(key, digest, callback, argument)
 
     def write(
@@ -247,11 +246,11 @@ class ConsensusStore:
                 listener(key)
 
     def note_pending(self, key: bytes, body: bytes) -> None:
-        """Track the transactions of a newly stored register. `open` gets the unfinished ones, and `traced` notes which
+        """Track the transactions of a newly stored record. `open` gets the unfinished ones, and `traced` notes which
         buckets have had a multi-key transaction."""
         self.note_trace(key, body)
         try:
-            pending = self._decode_consensus_record(key, body).pending if may_have_pending(body) else None
+            pending = self._decode_cached(key, body).pending if may_have_pending(body) else None
         except msgspec.DecodeError:
             pending = None
         if pending is not None:
@@ -264,10 +263,10 @@ class ConsensusStore:
         if trace:
             self.traced.note(key, trace)
 
-    def note_operations(self, key: bytes, held: Held, register: Record) -> None:
-        """Remember the request ids that are lost when `register` replaces `held`, so that late retries are
+    def note_operations(self, key: bytes, held: Held, record: Record) -> None:
+        """Remember the request ids that are lost when `record` replaces `held`, so that late retries are
         recognised."""
-        self._recent_operations.note_consensus_key(key, operations_of(held.register), register, operations_of(register))
+        self._recent_operations.note_consensus_write(key, operations_of(held.record), record, operations_of(record))
 
     def must_sync_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
         """True if a write needs a sync, because `pending` holds a multi-key transaction's commit that is not yet on
@@ -277,7 +276,7 @@ class ConsensusStore:
         """
         if pending is None:
             return False
-        on_disk = None if key in self.syncing else pending_of(held.register)
+        on_disk = None if key in self.syncing else pending_of(held.record)
         return not all(
             has_commit_record(on_disk, commit_record.transaction)
             for commit_record in pending.commit_records
@@ -327,7 +326,7 @@ class ConsensusStore:
         if held.body != body and theirs.ballot == held.ballot == NO_BALLOT:
             self.note_trace(key, body)
             self._records.merge(key, body, True, synced, callback, argument)
-        elif held.body == body or (held.register is not None and not is_later(theirs, held.register)):
+        elif held.body == body or (held.record is not None and not is_later(theirs, held.record)):
             self._commits.wait(synced, callback, argument)
         else:
             self.note_operations(key, held, theirs)
@@ -335,7 +334,7 @@ class ConsensusStore:
 
 
 def _operations_in(body: bytes) -> tuple[int, ...]:
-    """Return the operation ids that an encoded register lists. A damaged one lists none."""
+    """Return the operation ids that an encoded record lists. A damaged one lists none."""
     try:
         head: ConsensusHead = _decode_head(body)
     except msgspec.DecodeError:
@@ -350,7 +349,7 @@ def marker_after(held: Held, clock: VersionVector) -> int:
     the old and the new clock agree about those actors' writes. Otherwise it becomes 0, which allows no reuse.
     """
     marker = held.marker
-    if not marker or held.register is None:
+    if not marker or held.record is None:
         return 0
-    mine = held.register.clock
+    mine = held.record.clock
     return marker if includes_own_writes(marker, mine, clock) and includes_own_writes(marker, clock, mine) else 0

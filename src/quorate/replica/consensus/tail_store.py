@@ -69,14 +69,14 @@ class TailStore:
         view: NodeView,
         commits: CommitQueue,
         records: RecordStore,
-        consensus_keys: ConsensusStore,
+        consensus_records: ConsensusStore,
         cold_reads: ColdReads,
     ) -> None:
         self._ports = ports
         self._view = view
         self._commits = commits
         self._records = records
-        self._consensus_keys = consensus_keys
+        self._consensus_records = consensus_records
         self._cold_reads = cold_reads
         self.tails: dict[tuple[int, ...], Tail] = {}
         self.busy: dict[Tail, None] = {}
@@ -169,7 +169,7 @@ class TailStore:
         self._commits.put_meta(_entry_row_key(tail, entry.ballot.step), add_checksum(_encode(entry)))
         if entry.has_transaction:
             for key, body in entry.records.items():
-                self._consensus_keys.note_trace(key, body)
+                self._consensus_records.note_trace(key, body)
 
     def accept(self, tail: Tail, previous: Ballot, entries: list[Entry], term_ends: tuple[Ballot, ...]) -> None:
         """Append the leader's `entries` after the entry `previous`, replacing any that conflict. If the tail lacks
@@ -312,7 +312,7 @@ class TailStore:
         previous = self._stored_body(key) if view.region_of else b""
         try:
             if bucket.uses_consensus:
-                self._consensus_keys.apply(key, body, tail)
+                self._consensus_records.apply(key, body, tail)
             else:  # The bucket was converted while this write was in flight.
                 self._records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
         except StorageError as error:

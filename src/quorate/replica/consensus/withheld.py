@@ -53,4 +53,4 @@ class WithheldRecords:
             self.buckets.add(bucket_name(bucket_of_storage_key(key)))
 
     def may_withhold_any(self) -> bool:
-        return self.given_up and self._view.has_registers and self._traced_buckets.may_have_any_traces()
+        return self.given_up and self._view.has_consensus_buckets and self._traced_buckets.may_have_any_traces()

@@ -7,7 +7,7 @@ key's history:
 - This node has stored every version of the key since the first attempt was sent, and none had the id.
 - The key's latest write is older than the first attempt, by more than the clock skew.
 
-A *register*, a key of a `conflicts=none` bucket, lists its latest ids itself. Without proof, the outcome is unknown.
+A consensus key lists its latest ids itself. Without proof, the outcome is unknown.
 The ids are kept in memory, in a new and an old table of bounded size. A restart or a full table shortens the time that
 they cover, which only makes "unknown" more likely.
 
@@ -94,7 +94,7 @@ class RecentOperations:
             self._note_gap(key)
         return found != NOT_BARE
 
-    def note_consensus_key(
+    def note_consensus_write(
         self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]
     ) -> None:
         """Remember the operation ids in the new `record` of a `conflicts=none` key. `operations` is the key's new list
@@ -105,7 +105,7 @@ class RecentOperations:
                 self._remember_id(key, sibling.operation, -_digest_of_value(sibling.value, sibling.kind == TOMBSTONE))
 
     def note_dropped(self, key: bytes, listed: tuple[int, ...], operations: tuple[int, ...]) -> None:
-        """Remember the ids that a register has dropped when its list changed from `listed` to `operations`."""
+        """Remember the ids that a consensus key has dropped when its list changed from `listed` to `operations`."""
         if may_skip_ids(listed, operations):
             self._note_gap(key)
         elif len(operations) == CONSENSUS_OPERATIONS_MAX:
@@ -189,8 +189,8 @@ class RecentOperations:
     def consensus_key_may_have_forgotten(
         self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
     ) -> bool:
-        """Like `may_be_forgotten`, for a register that lists the ids `operations`. It also checks requests that are not
-        flagged as retries."""
+        """Like `may_be_forgotten`, for a consensus key that lists the ids `operations`. It also checks requests that
+        are not flagged as retries."""
         if request.operation in operations or has_seen_operation(record, request.operation):
             return False
         hides = len(operations) == CONSENSUS_OPERATIONS_MAX
@@ -221,8 +221,8 @@ class RecentOperations:
 
 
 def may_skip_ids(earlier: tuple[int, ...], later: tuple[int, ...]) -> bool:
-    """True if a register may have had writes whose ids are in neither its `earlier` nor its `later` list of operation
-    ids."""
+    """True if a consensus key may have had writes whose ids are in neither its `earlier` nor its `later` list of
+    operation ids."""
     return len(later) == CONSENSUS_OPERATIONS_MAX and later[0] not in earlier
 
 

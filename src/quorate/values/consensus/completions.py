@@ -1,10 +1,10 @@
-"""A *completion record* stores the reply to a forwarded write, so that a `conflicts=none` key applies it only once.
+"""A *completion record* stores the reply to a forwarded write, so that a consensus key applies it only once.
 
 The *sender*, the node that forwards a write to the key's Paxos proposer, numbers it with a `Delivery`. If the proposer
-stops responding, the sender repeats the write at another replica, with the same number. The key's record (its
-*register*) stores the reply together with the write's effect, so any later proposer finds both or neither.
+stops responding, the sender repeats the write at another replica, with the same number. The key's record
+stores the reply together with the write's effect, so any later proposer finds both or neither.
 
-Each delivery also has a *floor*: the number of the sender's oldest unanswered write of the key. The register drops the
+Each delivery also has a *floor*: the number of the sender's oldest unanswered write of the key. The key drops the
 completion records below the floor, and refuses those numbers from then on. So it keeps about one record per sender, and
 needs no clock. The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not work: however
 large N is, a busy key could receive N further writes before the sender gives up on an unresponsive proposer.
@@ -26,9 +26,9 @@ from quorate.values.consensus.record_types import ForwardResult, Sender
 from quorate.values.requests import Delivery, PutRequest
 
 REPLIES_BYTES_MAX: Final = 256 * KIB
-"""Maximum total size of the replies that one register stores."""
+"""Maximum total size of the replies that one key stores."""
 SMALL_REPLY_BYTES: Final = 256
-"""A reply up to this size is stored even if the register's replies exceed their total limit."""
+"""A reply up to this size is stored even if the key's replies exceed their total limit."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_result: Final = msgspec.msgpack.Decoder(PutResult).decode
@@ -58,7 +58,7 @@ class _SenderRecords:
 
 
 class CompletionRecords:
-    """One register's completion records while a proposer changes them. A sender's records are unpacked on first use."""
+    """One key's completion records while a proposer changes them. A sender's records are unpacked on first use."""
 
     __slots__ = ("_replies_bytes", "_stored_by_member", "_unpacked_by_member", "changed")
 

@@ -1,12 +1,12 @@
-"""Applies requests in order to a *register*, a `conflicts=none` key, without any IO. Proposers and transactions use it.
+"""Applies requests in order to a consensus key, without any IO. Proposers and transactions use it.
 
-A register has no concurrent versions, so every write replaces the whole value and has an exact outcome. Each version
+Such a key has no concurrent versions, so every write replaces the whole value and has an exact outcome. Each version
 still gets a dot. The actor of an undecided proposal is never reused, so a context matches exactly one state.
 
 Expiry is a write too: the first request that finds the value expired deletes it. So a node whose clock is behind cannot
 bring the value back.
 
-The register remembers the operation ids of recent writes. A retry of such a write is answered as done, even if its
+Its record lists the operation ids of recent writes. A retry of such a write is answered as done, even if its
 condition no longer holds. The proposer refuses older retries (`replica.retries.recent_operations`). The id of a refused
 retry is remembered too. Otherwise a delayed earlier attempt could arrive once the condition holds, and be applied after
 the client was told that it failed.
@@ -68,7 +68,7 @@ _NO_RECORD: Final = ConsensusRecord({}, [])
 
 
 class ConsensusValue:
-    """Applies requests to one register in memory. `record` is the value after the requests so far.
+    """Applies requests to one consensus key in memory. `record` is the value after the requests so far.
 
     For a large collection, the caller retries after `PagesMissing` (fetch pages) or `NeedsSteps` (precompute the
     write).
@@ -116,11 +116,11 @@ class ConsensusValue:
         self._rules = WriteRules(ttl_ms, linear=True)
         self.record = base
         self.operations = operations_of(base)
-        register = base if isinstance(base, ConsensusRecord) else _NO_RECORD
-        self.refused = self._refused_before = register.refused
-        self.pending = self._pending_before = register.pending
+        stored = base if isinstance(base, ConsensusRecord) else _NO_RECORD
+        self.refused = self._refused_before = stored.refused
+        self.pending = self._pending_before = stored.pending
         """The state of the key's unfinished transactions. Only `values.transactions.intents` interprets it."""
-        self._senders = register.senders
+        self._senders = stored.senders
         self._completions: CompletionRecords | None = None
         """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
         self._expiry_checked_record: Record | None = None
@@ -132,7 +132,7 @@ class ConsensusValue:
 
     @property
     def changed(self) -> bool:
-        """True if the requests have changed anything that the register stores."""
+        """True if the requests have changed anything in the key's record."""
         if self._completions is not None and self._completions.changed:
             return True
         return self.dot is not None or self.refused != self._refused_before or self.pending is not self._pending_before
@@ -144,7 +144,7 @@ class ConsensusValue:
         return self._rules.ttl_ms
 
     def advance(self) -> None:
-        """Give the register a new version with the same value and TTL."""
+        """Give the key a new version with the same value and TTL."""
         record = self.record
         if record is not None and record.elements:
             actor = self.next_event(record)[0]
@@ -265,7 +265,7 @@ class ConsensusValue:
     def _replace_content(
         self, value: bytes, content_type: str, kind: int, expiry_ms: int, operation: int = 0, repeated: bool = False
     ) -> None:
-        """Replace the register's whole content with one value or tombstone."""
+        """Replace the key's whole content with one value or tombstone."""
         seen = context_of(self.record)
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)

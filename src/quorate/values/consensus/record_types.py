@@ -1,4 +1,4 @@
-"""The stored form of a *register*: a key of a `conflicts=none` bucket (`records`)."""
+"""The stored form of a consensus key (`records`)."""
 
 from typing import Annotated, Final
 
@@ -12,7 +12,7 @@ from quorate.values.intent_types import Pending, Trace
 
 
 class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True):
-    """Orders the writes of one register. Ballots compare field by field.
+    """Orders the writes of one consensus key. Ballots compare field by field.
 
     The first three fields are a leader's *term*, and `step` numbers its writes in that term.
     """

@@ -1,7 +1,7 @@
-"""Registers are the keys of `conflicts=none` buckets. This module encodes and compares their copies.
+"""Encodes and compares the records of consensus keys.
 
 A record carries the ballot under which it was written, and of two copies the one with the higher ballot wins as a
-whole. So repair, transfers and backups move registers like other records. A ballot begins with its ring version, so
+whole. So repair, transfers and backups move these records like any other. A ballot begins with its ring version, so
 every write under a newer ring outranks those under older ones.
 """
 
@@ -26,10 +26,10 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(ConsensusRecord).decode
 
 _HEADER_WITH_TRACE: Final = 0x90 + len(ConsensusRecord.__struct_fields__)
-"""The first msgpack byte of a register that is encoded with all its fields. The last field, `trace`, is one byte."""
+"""The first msgpack byte of a record that is encoded with all its fields. The last field, `trace`, is one byte."""
 _HEADER_WITH_PENDING: Final = _HEADER_WITH_TRACE - 1
 _HAS_PENDING_BIT: Final = 4
-"""A bit in an encoded register's last byte. It shows, without decoding, that a transaction on the key is unfinished."""
+"""A bit in an encoded record's last byte. It shows, without decoding, that a transaction on the key is unfinished."""
 
 Merge = Callable[[Record, Record], Record]
 """Merges two records by their version vectors: `sync`, or a variant that can read the pages of large collections."""
@@ -37,7 +37,7 @@ Merge = Callable[[Record, Record], Record]
 ROUND_MAX: Final = 1 << 48
 """The highest valid round of a ballot. No ballot reaches it, because rounds restart at 1 with each ring version."""
 CLOCK_ENTRIES_MAX: Final = 64
-"""A register's version vector is pruned once it has more actors than this (`prune_clock`)."""
+"""A consensus key's version vector is pruned once it has more actors than this (`prune_clock`)."""
 
 
 def encode_consensus_record(
@@ -49,7 +49,7 @@ def encode_consensus_record(
     pending: Pending | None = None,
     trace: int = 0,
 ) -> bytes:
-    """Encode a register canonically. `operations` and `refused` are the ids of recent applied and refused writes."""
+    """Encode a record canonically. `operations` and `refused` are the ids of recent applied and refused writes."""
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
@@ -65,8 +65,8 @@ def encode_consensus_record(
 
 
 def prune_clock(record: Record) -> Record:
-    """Drop the oldest actors from a version vector that has too many. This is safe because copies of a register are
-    compared by ballot, and never merged.
+    """Drop the oldest actors from a version vector that has too many. This is safe because copies of a consensus key
+    are compared by ballot, and never merged.
 
     Each member's newest actors stay: a proposer looks for its own dot to learn whether an interrupted write was
     decided.
@@ -91,17 +91,17 @@ def prune_clock(record: Record) -> Record:
 
 
 def decode_consensus_record(body: bytes) -> ConsensusRecord:
-    """Decode a register. A plain record gets `NO_BALLOT`. Raises `msgspec.DecodeError`."""
+    """Decode a consensus key's record. A plain record gets `NO_BALLOT`. Raises `msgspec.DecodeError`."""
     try:
-        register: ConsensusRecord = _decode(body)
+        record: ConsensusRecord = _decode(body)
     except (UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(f"no record: {error}") from error
-    finish_decoding(register)
-    return register
+    finish_decoding(record)
+    return record
 
 
 def decode_peer_consensus_record(body: bytes) -> ConsensusRecord:
-    """Decode a register that a peer has sent. Raises `PeerError` if it is invalid."""
+    """Decode a consensus key's record that a peer has sent. Raises `PeerError` if it is invalid."""
     try:
         return decode_consensus_record(body)
     except msgspec.DecodeError as error:
@@ -134,13 +134,13 @@ def _deciding_copies(records: Sequence[Record]) -> Sequence[Record]:
 def is_later(one: Record, other: Record) -> bool:
     """True if `one` replaces `other`, another copy of the same key.
 
-    A record without a ballot is normally the older one. It is newer if its version vector descends from the register's:
+    A record without a ballot is normally the older one. It is newer if its version vector descends from the other's:
     it was then written later, while the bucket was always writable.
     """
     ballot, other_ballot = ballot_of(one), ballot_of(other)
     if NO_BALLOT in (ballot, other_ballot) and ballot != other_ballot:
-        plain, register = (one, other) if ballot == NO_BALLOT else (other, one)
-        made_of_it = plain.clock != register.clock and descends(plain.clock, register.clock)
+        plain, balloted = (one, other) if ballot == NO_BALLOT else (other, one)
+        made_of_it = plain.clock != balloted.clock and descends(plain.clock, balloted.clock)
         return made_of_it == (plain is one)
     return ballot > other_ballot
 
@@ -151,7 +151,7 @@ def merge_encoded(bodies: Sequence[bytes], merge: Merge = sync) -> bytes:
         return bodies[0]
     records = [decode_consensus_record(body) for body in bodies]
     found = _deciding_copies(records)
-    counting = [body for body, register in zip(bodies, records, strict=True) if register in found]
+    counting = [body for body, record in zip(bodies, records, strict=True) if record in found]
     if ballot_of(found[0]) != NO_BALLOT:
         return counting[0]
     return encode_record(reduce(merge, map(decode_record, counting)))

@@ -1,4 +1,4 @@
-"""Finds the completion records (`completions`) of an encoded register whose replies may quote a value."""
+"""Finds the completion records (`completions`) of an encoded consensus record whose replies may quote a value."""
 
 from typing import Final, NamedTuple
 

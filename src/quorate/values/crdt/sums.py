@@ -27,7 +27,7 @@ A context includes each shard's total, as the client read it. If the totals do n
 `PARTIAL`, and the coordinator takes them from its own record. The coordinator refuses the write if that record is older
 than the context, or a shard has grown since.
 
-A *register* (a key of a `conflicts=none` bucket) stores plain sums, which count as shard 0, and no observed resets. If
+A consensus key stores plain sums, which count as shard 0, and no observed resets. If
 the bucket becomes always writable, nothing shows how much of such a sum an earlier reader saw. So the sum is never
 incremented again, and a context that lacks it is refused. The same holds for sums that were written at feature level 1.
 """

@@ -68,7 +68,7 @@ class Blocked(NamedTuple):
 
 
 def apply(value: ConsensusValue, request: Request) -> Result | Blocked:
-    """Apply a transaction step, or an ordinary request to a register that may have an intent."""
+    """Apply a transaction step, or an ordinary request to a consensus key that may have an intent."""
     intent = (value.pending or _NOTHING_PENDING).intent
     if not isinstance(request, PutRequest):
         return value.apply(request) if intent is None else _get_under(intent, value, request)

@@ -24,9 +24,9 @@ REGISTERS_SHARE: Final = 0.4
 class BucketChanges:
     """Changes bucket settings at random times. `counts` has the outcomes."""
 
-    def __init__(self, cluster: Cluster, faults: Faults, streams: Streams, registers: bool) -> None:
-        """`registers` is true if clients use the `conflicts=none` bucket."""
-        self._has_consensus_bucket = registers
+    def __init__(self, cluster: Cluster, faults: Faults, streams: Streams, has_consensus_bucket: bool) -> None:
+        """`has_consensus_bucket` is true if clients use the `conflicts=none` bucket."""
+        self._has_consensus_bucket = has_consensus_bucket
         self._cluster = cluster
         self._faults = faults
         self._rng = rng = streams.stream("tuning")

@@ -182,7 +182,7 @@ class FaultContext:
         """
         machines = [self.cluster.machines[number] for number in self.cluster.present_machines()]
         if not any(
-            one.node is not None and one.node.storage.consensus_keys.traced.may_have_any_traces() for one in machines
+            one.node is not None and one.node.storage.consensus_records.traced.may_have_any_traces() for one in machines
         ):
             return False
         return any(one.number != victim and one.is_emptied() for one in machines)

@@ -205,7 +205,7 @@ def a_conversion_has_no_plan(patches: Patches) -> None:
 
 
 @mutant(
-    "A context from before a change of conflicts leaves the sums and sketches that a register has rewritten.",
+    "A context from before a change of conflicts leaves the sums and sketches that consensus has rewritten.",
     ("model",),
     SimOptions(workload="mixed", features=("hyperloglog", "none", "context", "race", "conversion")),
     "few seeds enable all the features that it needs",

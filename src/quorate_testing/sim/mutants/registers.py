@@ -26,7 +26,7 @@ WHY_THESE_OPTIONS: Final = "by default, no client uses a `conflicts=none` bucket
 DETECTING_CHECKS: Final = ("register",)
 
 
-@mutant("One replica answers a read of a register.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
+@mutant("One replica answers a read of a consensus key.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
 def one_replica_answers_a_read(patches: Patches) -> None:
     def made(self: Any, parts: Any, restart: Any, bucket: Any, placement: Any, key: bytes, r: int, *rest: Any) -> None:
         genuine(self, parts, restart, bucket, placement, key, 1 if bucket.uses_consensus else r, *rest)
@@ -94,7 +94,7 @@ def a_proposer_overlooks_what_others_hold(patches: Patches) -> None:
     patches.replace(Loads, "_store", store)
 
 
-@mutant("A register does not remember whose writes it has taken.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
+@mutant("A consensus key forgets whose writes it has applied.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
 def a_retry_is_a_write_of_its_own(patches: Patches) -> None:
     patches.replace(next_values, "operations_of", lambda record: ())
 

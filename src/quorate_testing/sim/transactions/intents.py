@@ -61,7 +61,7 @@ def _unfinished_on_node(node: Node) -> list[tuple[bytes, Pending]]:
     """Return one member's unfinished transactions. Most intents are resolved before a checkpoint, so they appear
     only in a group's log.
     """
-    latest: dict[bytes, Pending | None] = dict(node.storage.consensus_keys.open)
+    latest: dict[bytes, Pending | None] = dict(node.storage.consensus_records.open)
     for tail in node.storage.tails.busy:
         latest.update({key: pending_in(body) for key, body in tail.recent.items()})
     return [(key, pending) for key, pending in latest.items() if pending is not None]

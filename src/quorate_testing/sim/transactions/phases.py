@@ -71,7 +71,7 @@ class Phases[L: Bursts](ABC):
         self.load = load(cluster, streams, self.trace, options.clients)
         self._faults = Faults(cluster, self.load, streams, self.trace, options.faults, options.skipped)
         self._membership_changes = changes(cluster, self._faults, streams)
-        self._bucket_changes = BucketChanges(cluster, self._faults, streams, registers=True)
+        self._bucket_changes = BucketChanges(cluster, self._faults, streams, has_consensus_bucket=True)
         self._operator = Operator(cluster)
         self._coordinator_faults = CoordinatorFaults(self._faults, self.load, streams.stream("deaths"), options)
         self.load.on_transaction = self._coordinator_faults.on_transaction

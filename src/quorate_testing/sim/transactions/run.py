@@ -187,7 +187,7 @@ class TransactionSimulation(Phases[Load]):
         )
         self.wait(lambda: bool(replies), "a forced ring change was never answered")
         self.load.table.count("force done" if isinstance(replies[0], Admin) else "force refused")
-        held = [node.storage.consensus_keys.held(cluster.locate(*split_name(key.encode()))).register for key in keys]
+        held = [node.storage.consensus_records.held(cluster.locate(*split_name(key.encode()))).record for key in keys]
         left = [key for key, one in zip(keys, held, strict=True) if one is not None and has_live_value(one, 0)]
         if isinstance(replies[0], Admin) and 0 < len(left) < len(keys):
             self._violations.append(Violation("force", f"of a transaction on {len(keys)} keys, only {left} are left"))

@@ -340,7 +340,7 @@ def test_expired_items_share_commits(cluster: TableCluster, monkeypatch, has_str
     if has_stream:
         assert sum("userIdentity" in record for record in cluster.records(created["LatestStreamArn"])) == 41
     else:  # A trace would make `quorate force` suspect partial transactions.
-        assert not any(node.storage.consensus_keys.traced.may_have_any_traces() for node in cluster.nodes.values())
+        assert not any(node.storage.consensus_records.traced.may_have_any_traces() for node in cluster.nodes.values())
 
 
 @pytest.mark.parametrize("settings", [{}, {"StreamSpecification": STREAM_SPECIFICATION}])

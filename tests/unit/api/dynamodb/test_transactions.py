@@ -117,7 +117,7 @@ def test_a_token_does_not_make_a_table_share_its_transactions(size: int, verb: s
         cluster.ask("TransactWriteItems", TransactItems=entries, ClientRequestToken="".join(tables))
 
     def traced(flag: int) -> set[bytes]:
-        notes = [node.storage.consensus_keys.traced.traces().buckets for node in cluster.nodes.values()]
+        notes = [node.storage.consensus_records.traced.traces().buckets for node in cluster.nodes.values()]
         return {bucket_name(name) for note in notes for name, trace in note.items() if trace & flag} - {b"dynamodb"}
 
     cluster = TableCluster(size)
@@ -136,7 +136,7 @@ def test_a_completion_record_or_a_token_does_not_make_one_write_a_transaction(
 ) -> None:
     def is_traced() -> bool:
         cluster.world.run(1_000)
-        notes = [node.storage.consensus_keys.traced.traces().buckets for node in cluster.nodes.values()]
+        notes = [node.storage.consensus_records.traced.traces().buckets for node in cluster.nodes.values()]
         return any(name.startswith(b"dynamodb.") for note in notes for name in note)
 
     if needs_intents:

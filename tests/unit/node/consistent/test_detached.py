@@ -1,4 +1,4 @@
-"""Detached copies of the stores (`server.cluster.detaching`) were taken at different times, so their registers may
+"""Detached copies of the stores (`server.cluster.detaching`) were taken at different times, so their consensus keys may
 differ."""
 
 from typing import Any

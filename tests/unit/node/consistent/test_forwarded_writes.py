@@ -1,4 +1,4 @@
-"""A node retries a forwarded register write if the proposer fails. The write is applied once, and gets its original
+"""A node retries a forwarded consensus write if the proposer fails. The write is applied once, and gets its original
 reply."""
 
 from typing import Any
@@ -114,7 +114,7 @@ def test_a_first_attempt_that_arrives_after_its_retry_is_not_applied(later_write
 
 @pytest.mark.parametrize(("attempt", "rings_ago"), [(1, 0), (0, 1)], ids=["a repeat", "a late first attempt"])
 def test_a_write_forwarded_by_a_node_that_has_left_is_not_applied_twice(attempt: int, rings_ago: int) -> None:
-    """The departed node may still serve clients, but registers keep no receipts for it."""
+    """The departed node may still serve clients, but consensus keys keep no completion records for it."""
     scene = ForwardingScenario()
     version = scene.cluster.nodes[scene.proposer].view.version
     first = Delivery(member=9, incarnation=1, number=1, floor=1, ring_version=version)

@@ -44,10 +44,10 @@ def test_a_pruned_version_vector_still_covers_the_replaced_write() -> None:
     dot, latest = (make_actor(1, 5), 1), make_actor(3, 1_000)
     clock = {dot[0]: dot[1], **{make_actor(3, 100 + number): 1 for number in range(CLOCK_ENTRIES_MAX)}}
     base = Record(clock, [Sibling(*dot, 1, b"1")])
-    register = ConsensusValue(lambda record: (latest, 2), Ports(World()), b"k", base, 0)
-    result = register.apply(PutRequest(b"b", b"k", b"2"))
-    assert isinstance(result, PutResult) and register.record is not None
-    stored = decode_consensus_record(encode_consensus_record(register.record, NO_BALLOT))
+    value = ConsensusValue(lambda record: (latest, 2), Ports(World()), b"k", base, 0)
+    result = value.apply(PutRequest(b"b", b"k", b"2"))
+    assert isinstance(result, PutResult) and value.record is not None
+    stored = decode_consensus_record(encode_consensus_record(value.record, NO_BALLOT))
     assert len(stored.clock) < len(clock) and covers(stored.clock, *dot)
     assert result.context.clock == stored.clock, "the writer can go on with it"
 

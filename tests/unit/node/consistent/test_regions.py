@@ -133,7 +133,7 @@ def test_a_node_in_another_region_refuses_a_copied_record_if_its_disk_is_failing
 
     cluster = cluster_with_values()
     with monkeypatch.context() as patches:
-        patches.setattr(cluster.nodes[US[0]].storage.consensus_keys, "held", fail)
+        patches.setattr(cluster.nodes[US[0]].storage.consensus_records, "held", fail)
         write_all_keys(cluster, 1, b"second")
     assert [cluster.values(1, key) for key in KEYS] == [[b"second"]] * len(KEYS)
 

@@ -154,8 +154,8 @@ def test_a_transaction_can_rename_large_collections_and_keep_using_them():
     assert found == [[], list(range(1, 20)), list(range(20)), list(range(21))]
     assert 0 < redis.call("TTL", "b:z") <= 100
     entries = [entry for _, _, one in cluster.sent if isinstance(one, Accept) for entry in one.entries]
-    registers = [decode_consensus_record(body) for entry in entries for body in entry.records.values()]
-    intents = [one.pending.intent.write for one in registers if one.pending and one.pending.intent]
+    records = [decode_consensus_record(body) for entry in entries for body in entry.records.values()]
+    intents = [one.pending.intent.write for one in records if one.pending and one.pending.intent]
     assert intents and not any(
         adopts_tree(msgpack.decode(write, type=PutRequest).changes) for write in intents if write
     )

@@ -124,7 +124,7 @@ class Marks(Component):
         standing = self._standing = self._describe(replication, before if second % SEGMENT_S else None)
         if standing != before:
             rows.append((STANDING_KEY, _encode(standing)))
-        traces = _encode(self._storage.consensus_keys.traced.traces())
+        traces = _encode(self._storage.consensus_records.traced.traces())
         if begins_run or traces != self._traces:
             rows.append((TRACES_KEY, traces))
         run = 1 + self._ports.rng.below(COUNT_MAX) if begins_run or self.position is None else self.position.run
@@ -138,7 +138,7 @@ class Marks(Component):
     def _describe(self, replication: Replication, before: Standing | None) -> Standing:
         storage = self._storage
         may_lack_entries = storage.tails.forgot or storage.tails.damaged or self._node.abstention.has_forgotten_votes()
-        lacks_all = storage.emptied.affects_live_keys or (may_lack_entries and self._view.has_registers)
+        lacks_all = storage.emptied.affects_live_keys or (may_lack_entries and self._view.has_consensus_buckets)
         unfilled = sorted(range(self._view.ring.partitions) if lacks_all else self._bootstrap.partitions)
         # Each change begins a segment, so a bootstrap's progress is recorded only once for each usual segment.
         if unfilled and before is not None and set(unfilled) <= set(before.unfilled):

@@ -184,7 +184,7 @@ class Inspection(Component):
             clients_held_bytes=self._load.memory.held_bytes + self._load.memory.reading_bytes,
             clients_held_bytes_max=self._load.memory.bytes_max,
             background_rate_per_s=round(self._load.background.rate_per_s),
-            open_intents=sum(one.intent is not None for one in self._storage.consensus_keys.open.values()),
+            open_intents=sum(one.intent is not None for one in self._storage.consensus_records.open.values()),
             groups=groups,
             tasks=self._ports.tasks.report(),
             jobs=self._ports.tasks.jobs.report(),

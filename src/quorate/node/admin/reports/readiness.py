@@ -108,7 +108,7 @@ class Readiness(Component):
         # Also wait for the bootstrap. If all nodes bootstrap together, as after a start from copied directories, each
         # needs all the others to stay up until it has finished.
         is_comparing = bool(self._bootstrap.partitions) and not self._peers.disconnected
-        if self._was_ready or not self._view.has_registers or (self._groups.can_vote() and not is_comparing):
+        if self._was_ready or not self._view.has_consensus_buckets or (self._groups.can_vote() and not is_comparing):
             return False
         serves_nothing = self._view.bucket(DEFAULTS).uses_consensus and not self._groups.takes_part()
         return not self._read_only_mode.no_growth_reason and (serves_nothing or waited_ms < STARTUP_WAIT_MS)

@@ -1,7 +1,7 @@
 """The checks that every write passes before its path coordinates or forwards it.
 
-A bucket is either *always writable*, as in the Dynamo paper, or has `conflicts=none`: its writes go through consensus,
-and its keys are called *registers*. An operator can convert a bucket while requests are in flight.
+A bucket is either *always writable*, as in the Dynamo paper, or has `conflicts=none`: its writes go through consensus.
+An operator can convert a bucket while requests are in flight.
 """
 
 from functools import partial

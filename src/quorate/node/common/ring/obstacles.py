@@ -95,7 +95,7 @@ def lost_vote_notice(node: NodeContext) -> str:
     A rebooted node may have forgotten votes. Only a new ring version voids them (`node.consistent.votes`).
     """
     view = node.view
-    if not (view.has_regions and view.has_registers and node.abstention.covers_all()):
+    if not (view.has_regions and view.has_consensus_buckets and node.abstention.covers_all()):
         return ""
     voters = node.rings.chain.ring.voters
     if node.rings.chain.votes.is_majority(filter(node.peers.connected, voters)):

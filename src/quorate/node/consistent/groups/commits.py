@@ -143,7 +143,7 @@ class GroupCommit:
         await self._pause(0)
         while not self._leader.has_room:
             await self._pause(_ROOM_POLL_MS)
-        return NEEDS_INTENTS if self._node.storage.consensus_keys.frozen else self._refusal() or result
+        return NEEDS_INTENTS if self._node.storage.consensus_records.frozen else self._refusal() or result
 
     def _has_log_moved(self) -> bool:
         """True if the commit depends on a position in the log, and the log no longer ends there."""

@@ -44,7 +44,7 @@ class ConsensusGet(GetOperation):
     def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
         storage = self.node.storage
         if (
-            self.key in storage.consensus_keys.syncing
+            self.key in storage.consensus_records.syncing
             or self.node.abstention.covers(self.key)
             or storage.tails.has_key(self.key)
         ):

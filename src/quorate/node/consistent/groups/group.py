@@ -313,8 +313,8 @@ class Group:
         if not isinstance(outcome, Blocked):
             answer_request(node, one)
             return
-        register = latest_record(node.storage.consensus_keys, self.tail, self.leader, key).register
-        if register is not None and register.pending is not None and register.pending.intent == outcome.intent:
+        record = latest_record(node.storage.consensus_records, self.tail, self.leader, key).record
+        if record is not None and record.pending is not None and record.pending.intent == outcome.intent:
             self._lock_table.block(key, one)
         else:  # The intent was resolved during the round.
             one.hold()

@@ -46,15 +46,15 @@ class LeaderGets:
         clock = node.ports.clock
         began_ms = clock.monotonic_ms()
         try:
-            held = latest_record(node.storage.consensus_keys, leader.tail, leader, key)
+            held = latest_record(node.storage.consensus_records, leader.tail, leader, key)
         except StorageError:
             return False
         if not (leader.is_decided(key, held) and needs_no_write(held)) or groups.executor.must_load(leader, key, held):
             return False
         now_ms = clock.wall_ms()
-        if held.register is not None and has_expired(held.register, now_ms):
+        if held.record is not None and has_expired(held.record, now_ms):
             return False
-        read = Read(get, get_result(held.register, key_hash(key), now_ms, False), began_ms)
+        read = Read(get, get_result(held.record, key_hash(key), now_ms, False), began_ms)
         group.count_get(began_ms)
         if has_lease:
             node.ports.count("leased_reads")

@@ -33,7 +33,7 @@ class Loads:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._consensus_keys = node.storage.consensus_keys
+        self._consensus_records = node.storage.consensus_records
         self.epoch = 0
         """Counts the calls of `forget`. A load or comparison is valid only if this number did not change while it ran.
         """
@@ -118,7 +118,7 @@ class Loads:
         placement, own = node.view.placement_of(key), node.ports.number
         needed = len(placement.read_replicas) // 2 + self._node.abstention.covers(key)
         try:
-            digest = self._consensus_keys.stored(key).digest
+            digest = self._consensus_records.stored(key).digest
         except StorageError:
             return [own]
         ask = partial(_ask, timeout_ms, version, key, digest)
@@ -145,7 +145,7 @@ class Loads:
             return False
         try:
             if epoch == self.epoch:
-                self._consensus_keys.learn(key, body, False, no_waiter, None)
+                self._consensus_records.learn(key, body, False, no_waiter, None)
         except StorageError, PeerError:
             return False
         return True
@@ -157,7 +157,7 @@ class Loads:
         reply = LoadReply(message.id, Status.NOT_READY)
         try:
             if node.view.serves and not node.read_only_mode.broken and not self._node.abstention.covers(message.key):
-                held = self._consensus_keys.held(message.key)
+                held = self._consensus_records.held(message.key)
                 reply = LoadReply(message.id, Status.OK, b"" if held.digest == message.digest else held.body)
         except StorageError:
             reply = LoadReply(message.id, Status.DAMAGED)

@@ -82,14 +82,14 @@ class KeyOpener:
     def _open_at(self, place: Place) -> OpenKey | None:
         leader = self._leader
         try:
-            held = latest_record(self._node.storage.consensus_keys, leader.tail, leader, place.key)
+            held = latest_record(self._node.storage.consensus_records, leader.tail, leader, place.key)
         except StorageError:
             return None
         return OpenKey(place, held, self._must_load(leader, place.key, held))
 
     def may_show(self, key: OpenKey, now_ms: int) -> bool:
         """True if a get of the key needs no write, no sync and no pages."""
-        record = key.held.register
+        record = key.held.record
         if record is not None and (is_paged(record) or not needs_no_write(key.held) or has_expired(record, now_ms)):
             return False
         return not self._leader.awaits_sync(key.place.key)

@@ -211,10 +211,8 @@ class Groups:
 
     def latest(self, placement: Placement, key: bytes) -> Held:
         """This voter's latest record of a key, which may be outdated or undecided. Raises `StorageError`."""
-        consensus_keys, group = self._node.storage.consensus_keys, self.groups.get(self.voters_of(placement))
-        return (
-            consensus_keys.held(key) if group is None else latest_record(consensus_keys, group.tail, group.leader, key)
-        )
+        records, group = self._node.storage.consensus_records, self.groups.get(self.voters_of(placement))
+        return records.held(key) if group is None else latest_record(records, group.tail, group.leader, key)
 
     def leader_of(self, placement: Placement) -> int:
         """The replica that probably runs the writes of a partition; 0 if none is usable."""
@@ -430,7 +428,7 @@ class Groups:
                 self.group_of(voters).hurry(own)
 
     def schedule_group_check(self) -> None:
-        if self._view.has_registers or self._store.busy:
+        if self._view.has_consensus_buckets or self._store.busy:
             self._task.wake(CHECK_INTERVAL_MS)
 
     def _check_groups(self) -> None:

@@ -142,7 +142,7 @@ class BackupPause:
         self._update_frozen_flag()
 
     def _update_frozen_flag(self) -> None:
-        self._storage.consensus_keys.frozen = self._is_frozen_for_backup or any(self._frozen_by_snapshot.values())
+        self._storage.consensus_records.frozen = self._is_frozen_for_backup or any(self._frozen_by_snapshot.values())
 
     async def _wait_until_drained(self) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX

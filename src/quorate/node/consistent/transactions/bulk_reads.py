@@ -121,7 +121,7 @@ class BulkReads:
 
     def _stored_copy(self, key: bytes) -> StoredCopy:
         storage = self._node.storage
-        is_undecided = key in storage.consensus_keys.syncing or storage.tails.has_key(key)
+        is_undecided = key in storage.consensus_records.syncing or storage.tails.has_key(key)
         is_undecided = is_undecided or storage.tails.grants.may_serve_replaced_keys()
         if is_undecided or self._node.abstention.covers(key) or self._node.parts.bootstrap.may_lack_writes(key):
             return None

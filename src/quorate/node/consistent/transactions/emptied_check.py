@@ -38,7 +38,7 @@ class EmptiedCheck(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._emptied_note = node.storage.emptied
-        self._traced_buckets = node.storage.consensus_keys.traced
+        self._traced_buckets = node.storage.consensus_records.traced
         self._traces_by_member: dict[int, Traces | None] = {}
         """Member → its last answer on its current connection; None if it did not answer in time."""
         self._requests_in_flight: dict[int, object] = {}
@@ -98,7 +98,7 @@ class EmptiedCheck(Component):
         if not knows_ring:
             return
         accepted = self._ports.options.accept_partial_transactions
-        if not view.has_registers or not view.is_member or accepted:
+        if not view.has_consensus_buckets or not view.is_member or accepted:
             self._drop_note()
             return
         connected = [member for member in view.other_numbers if self._peers.connected(member)]

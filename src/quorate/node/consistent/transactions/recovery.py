@@ -48,7 +48,7 @@ class TransactionRecovery:
         self._lock_table = lock_table
         self._ports = node.ports
         self._backup_pause = backup_pause
-        self._pending_by_key = node.storage.consensus_keys.open
+        self._pending_by_key = node.storage.consensus_records.open
         self._keys_being_unblocked: set[bytes] = set()
         self._first_seen_ms: dict[tuple[int, bool], float] = {}
         """When the background check first saw a transaction's intent, under (transaction, False), or its commit record,

@@ -104,8 +104,8 @@ class SnapshotService:
             return True
         others = list(filter(node.peers.usable, view.other_numbers))
         replies = await ask_for_traces(node.peers, others)
-        stored, consensus_keys = view.bucket_epochs.live(bucket), node.storage.consensus_keys
-        notes = [consensus_keys.traced.traces(), *[reply.traces for reply in replies.values()]]
+        stored, consensus_records = view.bucket_epochs.live(bucket), node.storage.consensus_records
+        notes = [consensus_records.traced.traces(), *[reply.traces for reply in replies.values()]]
         if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
             return True
         whole = [member for member, reply in replies.items() if not reply.unfilled]

@@ -21,7 +21,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
 
     `name` is (bucket, key), and the bucket's name includes its epoch (`metadata.bucket_epochs`).
     """
-    view, consensus_keys = node.view, node.storage.consensus_keys
+    view, consensus_records = node.view, node.storage.consensus_records
     bucket = view.bucket(name[0])
     partition, placement = node.place(bucket, *name)
     if not (view.serves and bucket.uses_consensus and placement.coordinates) or node.read_only_mode.reason:
@@ -29,7 +29,7 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
     key = storage_key(partition, *name)
     if bucket.is_limited:
         node.key_uses.note(key)
-    if key in consensus_keys.syncing or node.abstention.covers(key) or view.is_loading(name[0]):
+    if key in consensus_records.syncing or node.abstention.covers(key) or view.is_loading(name[0]):
         return None
     if node.storage.cold_reads.is_on and node.storage.cold_reads.would_park(key, False):
         return None
@@ -37,10 +37,10 @@ def read_speculatively(node: NodeContext, groups: Groups, name: KeyName) -> GetR
         held = groups.latest(placement, key)
     except StorageError, Overloaded:
         return None
-    register, now_ms = held.register, node.ports.clock.wall_ms()
-    if register is not None:
-        intent = None if register.pending is None else register.pending.intent
-        will_change = (intent is not None and bool(intent.write)) or has_expired(register, now_ms)
-        if will_change or register.ballot == NO_BALLOT or len(held.body) > CLIENT_UNCOUNTED_BYTES:
+    record, now_ms = held.record, node.ports.clock.wall_ms()
+    if record is not None:
+        intent = None if record.pending is None else record.pending.intent
+        will_change = (intent is not None and bool(intent.write)) or has_expired(record, now_ms)
+        if will_change or record.ballot == NO_BALLOT or len(held.body) > CLIENT_UNCOUNTED_BYTES:
             return None
-    return get_result(register, key_hash(key), now_ms)
+    return get_result(record, key_hash(key), now_ms)

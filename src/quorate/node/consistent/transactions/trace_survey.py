@@ -39,7 +39,7 @@ class TraceSurvey(Component):
         """Ask all members except the `lost` ones which buckets have had transactions, unless the answers cannot
         matter."""
         view = self._view
-        if remedy.accept_partial_transactions or not view.has_registers:
+        if remedy.accept_partial_transactions or not view.has_consensus_buckets:
             return Survey()
         if not lost:
             found = await self.lost_disks()
@@ -54,7 +54,7 @@ class TraceSurvey(Component):
         """Find the members that have lost their disks. Only members whose gossip says that they lack writes are
         asked."""
         view = self._view
-        if not view.has_registers:
+        if not view.has_consensus_buckets:
             return LostDisks()
         others = [number for number in view.other_numbers if number not in view.ring.stopped]
         usable = [number for number in others if self._peers.usable(number)]
@@ -71,9 +71,9 @@ class TraceSurvey(Component):
         self._ports.transport.send(member, self._build_reply(message.id))
 
     def _build_reply(self, id: int) -> TracesReply:
-        consensus_keys, emptied = self._storage.consensus_keys, self._storage.emptied
+        consensus_records, emptied = self._storage.consensus_records, self._storage.emptied
         # A node that has lost its Paxos votes also counts as lacking writes: it must bootstrap again
         # (`node.consistent.votes`).
         unfilled = bool(self._bootstrap.partitions) or self._node.abstention.covers(storage_key(0, DEFAULTS, b""))
-        traces = replace(consensus_keys.traced.traces(), emptied=emptied.version)
+        traces = replace(consensus_records.traced.traces(), emptied=emptied.version)
         return TracesReply(id, traces, unfilled or bool(emptied.notice))

@@ -203,7 +203,7 @@ class Scanner:
                 dead = ScannedKey(_listed_name(bucket, stored_key), UNKNOWN_DIGEST, False)
                 continue
             found, dead_ms = self._entry_for_record(bucket, stored_key, stored, now_ms, horizon_ms)
-            is_consensus_key = view.has_registers and view.bucket_of(stored_key).uses_consensus
+            is_consensus_key = view.has_consensus_buckets and view.bucket_of(stored_key).uses_consensus
             if is_consensus_key and not self._counts_as_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
             elif awaits_sync(self._node.parts, stored_key):
@@ -233,7 +233,7 @@ class Scanner:
 
     def _counts_as_vote(self, key: bytes) -> bool:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
-        return key not in self._storage.consensus_keys.syncing and not self._node.abstention.covers(key)
+        return key not in self._storage.consensus_records.syncing and not self._node.abstention.covers(key)
 
     def _entry_for_record(
         self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int, horizon_ms: int
@@ -268,7 +268,7 @@ class Scanner:
     def abstains(self, partition: int, bucket: bytes) -> bool:
         """True if this node must not list `bucket` in `partition`, because it may have lost `conflicts=none` writes
         there."""
-        if not self._view.has_registers:
+        if not self._view.has_consensus_buckets:
             return False
         names = [bucket] if bucket != ALL_BUCKETS else [DEFAULTS, *self._view.named()]
         return any(

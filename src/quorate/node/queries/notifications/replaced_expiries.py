@@ -58,7 +58,7 @@ class ReplacedExpiries(Component):
         self._next_entries[tail.voters] = entry.ballot.step + 1
         for key, body in entry.records.items():
             with suppress(StorageError, msgspec.DecodeError):
-                self._compare(key, tail.recent.get(key) or self._storage.consensus_keys.stored(key).body, body)
+                self._compare(key, tail.recent.get(key) or self._storage.consensus_records.stored(key).body, body)
 
     def before_store(self, key: bytes, replaced: bytes, stored: bytes) -> None:
         """Examine a write in an always-writable bucket."""

@@ -107,7 +107,7 @@ class DroppedBuckets(Component):
 
     async def _run_due_pass(self) -> None:
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
-        if view.has_registers and view.drained_version < self._finished_version:
+        if view.has_consensus_buckets and view.drained_version < self._finished_version:
             await self._update_drained_version()
         epochs = view.bucket_epochs
         state = (epochs.changed, view.drained_version)
@@ -117,7 +117,7 @@ class DroppedBuckets(Component):
             interval_ms = PASS_INTERVAL_MS if state == self._last_pass_versions else LATE_RECORDS_MS
             self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
             self._last_pass_versions = state
-            if view.has_registers and epochs.changed > self._finished_version:
+            if view.has_consensus_buckets and epochs.changed > self._finished_version:
                 # If the list is full, replace the newest: a slow member reaches the oldest first.
                 self._finished_epochs[FINISHED_EPOCHS_MAX - 1 :] = [epochs]
             self._finished_version = epochs.changed
@@ -212,7 +212,7 @@ class DroppedBuckets(Component):
         complete = True
         if self._view.bucket_epochs.changed <= self._finished_version:
             # A whole pass has finished. Any record that has arrived since with a transaction is listed as open.
-            late = [key for key in self._storage.consensus_keys.open if key.startswith(prefix)]
+            late = [key for key in self._storage.consensus_records.open if key.startswith(prefix)]
             async for chunk in self._streamer.read_keys(late):
                 complete &= await self._finish_transactions_in(chunk)
             return complete
@@ -231,7 +231,7 @@ class DroppedBuckets(Component):
     def _remove(self, key: bytes) -> None:
         """Remove the record of `key`, even if it is damaged."""
         storage = self._storage
-        storage.consensus_keys.open.pop(key, None)
+        storage.consensus_records.open.pop(key, None)
         try:
             stored = storage.records.read(key)
         except DamagedRecord:

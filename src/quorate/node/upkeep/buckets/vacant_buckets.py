@@ -230,7 +230,7 @@ class VacantBuckets(Component):
             or self._has_former_members()
         )
         # A store that lacks its votes would bootstrap again if a bucket lost `conflicts=none` (`missed_collections`).
-        votes = not (view.has_registers and node.abstention.covers(storage_key(0, DEFAULTS, b"")))
+        votes = not (view.has_consensus_buckets and node.abstention.covers(storage_key(0, DEFAULTS, b"")))
         return is_whole and votes and not moves and not self._ports.tasks.stopped
 
     async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:

@@ -140,7 +140,7 @@ class NodeAntiEntropy(AntiEntropy):
         peer = exchange.peer
         for one in found if self._plan_bootstrap.waiting else ():
             self._plan_bootstrap.on_compared(peer, one.partition, one.n, one.whole)
-        for one in found if self._node_view.has_registers and exchange is self._exchange else ():
+        for one in found if self._node_view.has_consensus_buckets and exchange is self._exchange else ():
             if one.whole:
                 self._loads.on_compared(self._loads_epoch, peer, one.partition, one.n)
 

@@ -49,7 +49,7 @@ class NodeHandoff(Handoff):
         (`replica.consensus.withheld`)."""
         storage = self._node.storage
         if storage.withheld.given_up and (trace := trace_in(hint.body)):
-            storage.consensus_keys.traced.note(key, trace)
+            storage.consensus_records.traced.note(key, trace)
         return storage.withheld.holds(key)
 
     def _targets(self, delivery: Delivery, key: bytes) -> list[int]:

@@ -414,7 +414,7 @@ class TombstoneCollector(Component):
         self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
         if left is not None:
             storage.records.replace_collected(key, stored[0], encode_record(left), no_waiter, None)
-        elif (storage.consensus_keys if bucket.uses_consensus else storage.records).remove(
+        elif (storage.consensus_records if bucket.uses_consensus else storage.records).remove(
             key, stored[0], no_waiter, None
         ):
             self._ports.count("records_collected")

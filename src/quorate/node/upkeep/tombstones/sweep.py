@@ -161,7 +161,7 @@ class Sweep(Component):
             bucket = self._view.bucket_of(copy.key)
             placement = bucket.placement_of(copy.key)
             if placement.stores and bucket.uses_consensus and pending_in(copy.body) is not None:
-                self._storage.consensus_keys.note_pending(copy.key, copy.body)
+                self._storage.consensus_records.note_pending(copy.key, copy.body)
             elif placement.all_replicas[0] != self._ports.number or self._view.is_in_plan(copy.key):
                 continue
             elif (last := _resolve_siblings(bucket, record)) is not record:

@@ -277,7 +277,7 @@ def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(
 
     cluster = group_cluster()
     cluster.kill(3)
-    monkeypatch.setattr(cluster.nodes[1].storage.consensus_keys, "apply", fail)
+    monkeypatch.setattr(cluster.nodes[1].storage.consensus_records, "apply", fail)
     assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
     cluster.world.run(1_000)
     cluster.kill(2)

@@ -129,8 +129,8 @@ def test_voters_apply_a_large_entry_in_steps_and_listings_wait_for_it():
         def __contains__(self, key):
             return True
 
-    cluster.nodes[3].storage.consensus_keys.watched = AllKeys()
-    cluster.nodes[3].storage.consensus_keys.on_watched.append(note_stored)
+    cluster.nodes[3].storage.consensus_records.watched = AllKeys()
+    cluster.nodes[3].storage.consensus_records.on_watched.append(note_stored)
     cluster.client(1).call("EVAL", "for n = 1, ARGV[1] do redis.call('SET', 'many:' .. n, n) end", 1, "many:1", count)
     assert len(cluster.client(3).call("KEYS", "many:*")) == count
     cluster.run_until(lambda: not any(node.storage.tails.busy for node in cluster.nodes.values()))

@@ -80,6 +80,6 @@ def test_transactions_stay_paused_until_the_last_of_two_backups_ends() -> None:
     pause_transactions(cluster, [1])
     pause_transactions(cluster, [1])
     node.consensus.backup_pause.end()
-    assert node.consensus.backup_pause.holds and node.storage.consensus_keys.frozen
+    assert node.consensus.backup_pause.holds and node.storage.consensus_records.frozen
     node.consensus.backup_pause.end()
-    assert not node.consensus.backup_pause.holds and not node.storage.consensus_keys.frozen
+    assert not node.consensus.backup_pause.holds and not node.storage.consensus_records.frozen

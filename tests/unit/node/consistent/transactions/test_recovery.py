@@ -121,7 +121,7 @@ def test_tombstones_with_an_intent_or_a_commit_record_are_not_collected(cluster:
     assert kept
     cluster.apply_tails()
     node, far_ms = cluster.nodes[2], 1 << 50
-    entries = [(key, node.storage.consensus_keys.held(key).digest) for key in node.storage.consensus_keys.open]
+    entries = [(key, node.storage.consensus_records.held(key).digest) for key in node.storage.consensus_records.open]
     assert len(entries) == 2
     assert node.upkeep.collector._confirmable(entries, far_ms) == node.upkeep.collector._remove(entries, far_ms) == []
 

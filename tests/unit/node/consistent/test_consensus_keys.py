@@ -1,4 +1,4 @@
-"""Buckets without conflicts on a small cluster: each key is one register, decided by a majority of its replicas."""
+"""Buckets without conflicts on a small cluster: a majority of each key's replicas decides its writes."""
 
 from functools import partial
 from typing import Any
