@@ -20,9 +20,16 @@ def test_batches_stay_atomic_under_faults(seed: int) -> None:
 
 @pytest.mark.slow
 def test_batches_succeed_on_every_kind_of_side() -> None:
-    outcome = run(120_000, SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",)))
-    assert outcome.violations == []
-    assert {f"probe with {side} ok" for side in (NO_REPLICA, MINORITY, MAJORITY)} <= outcome.operations.keys()
+    """In some seeds, the faults leave no side that can write without a replica."""
+    options = SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",))
+    unreached = {f"probe with {side} ok" for side in (NO_REPLICA, MINORITY, MAJORITY)}
+    for seed in range(1, 9):
+        outcome = run(seed, options)
+        assert outcome.violations == []
+        unreached -= outcome.operations.keys()
+        if not unreached:
+            break
+    assert not unreached
 
 
 @pytest.mark.slow

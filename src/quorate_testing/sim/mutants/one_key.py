@@ -41,7 +41,12 @@ def a_batch_trusts_its_hold(patches: Patches) -> None:
     patches.replace(conditions, "_refuse_if_changed_since_read", lambda buffer, change, elements: None)
 
 
-@mutant("Fallbacks serve a batch whose last change removes nothing.", (REPLACED,), PARTITIONED, WHY_THESE_OPTIONS)
+@mutant(
+    "Fallbacks serve a batch whose last change removes nothing.",
+    (REPLACED, NOT_MISSING),
+    PARTITIONED,
+    WHY_THESE_OPTIONS,
+)
 def a_batch_needs_only_what_its_last_change_needs(patches: Patches) -> None:
     def is_unconfirmed(self: key_transactions._Commit, one: WaitingRequest) -> bool:
         return bool(self._unwitnessed_removals) and one.request.changes[-1].action in (CLEAR, REMOVE)

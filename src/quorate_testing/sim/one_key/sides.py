@@ -26,7 +26,8 @@ SHARED_TAG: Final = "{probes}"
 _KEYS_PER_PROBE: Final = 16
 _TURN_SHARE: Final = 0.6
 _PROBES_PER_TURN: Final = 6
-_MAJORITY_SHARE: Final = 0.004
+_MAJORITY_SHARE: Final = 0.03
+_MAJORITY_PROBES_MAX: Final = 24
 """Each probe uses up a key, so few are sent while a majority is reachable."""
 
 
@@ -82,6 +83,7 @@ class SideProbes:
             for copy in range(_KEYS_PER_PROBE)
         }
         self._unused = list(self._probes)
+        self._majority_probe_count = 0
         self.done_sets: list[str] = []
         """The sets whose probe was acknowledged."""
 
@@ -93,9 +95,14 @@ class SideProbes:
         if not rng.chance(_TURN_SHARE):
             return []
         drawn = rng.sample(self._unused, min(_PROBES_PER_TURN, len(self._unused)))
-        keys = [key for key in drawn if side_of(node, key) != MAJORITY or rng.chance(_MAJORITY_SHARE)]
+        keys = [key for key in drawn if side_of(node, key) != MAJORITY or self._admit_majority_probe(rng)]
         self._unused = [key for key in self._unused if key not in keys]
         return keys
+
+    def _admit_majority_probe(self, rng: SeededRng) -> bool:
+        is_admitted = self._majority_probe_count < _MAJORITY_PROBES_MAX and rng.chance(_MAJORITY_SHARE)
+        self._majority_probe_count += is_admitted
+        return is_admitted
 
     def request(self, key: str) -> list[Words]:
         return _words(self._probes[key].commands, key)
