@@ -26,7 +26,7 @@ from quorate.data.types.streams import documents as streams
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record import Sibling
 from quorate.storage.element_types import Elements, ElementValue, Expiry
-from quorate.values.elements.changes import ASSIGN, CLEAR, IF_UNCHANGED, Change
+from quorate.values.elements.changes import ASSIGN, CLEAR, Change
 from quorate.values.elements.elements import (
     EXPIRY,
     HYPERLOGLOG,
@@ -129,10 +129,10 @@ def as_typed_put(request: PutRequest, now_ms: int, uses_consensus: bool) -> Divi
     """
     if request.condition and request.operation:
         raise CallerError(
-            "a put of a whole collection cannot have both a condition and an operation id. Leave out the condition, "
-            "or OP and retries"
+            "a put of a whole collection cannot have both a condition and an operation id. In Python, which always "
+            "sends an id, get and put the key in db.transaction. Other clients can leave out OP or Quorate-Operation"
         )
-    if request.condition != IF_UNCHANGED and request.context is not None and request.context.clock:
+    if request.context is not None and not request.condition:
         raise CallerError(
             "a put of a whole collection always replaces the key, so it takes no context. Leave out the context, or "
             "change single members"
