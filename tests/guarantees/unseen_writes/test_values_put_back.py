@@ -138,6 +138,22 @@ def test_a_ttl_that_the_other_side_has_extended_applies_to_a_put_with_a_context(
     assert (keys.call("GET @"), keys.ttl_minutes()) == (b"b", 10)
 
 
+@ALWAYS_WRITABLE
+def test_a_context_from_before_a_change_of_conflicts_keeps_the_ttl(conflicts: str) -> None:
+    keys = keys_in("conflicts=none", "ttl=6000")
+    cases = [("SET @ 1 EX 600", 10), ("SET @ 1; PERSIST @", -1), ("INCR @; EXPIRE @ 600", 10), ("SET @ 1", 100)]
+    cases += [("HSET @ f 1; EXPIRE @ 600", 10)]
+    contexts = [(keys.next(before) and keys.context(), minutes) for before, minutes in cases]
+    contexts += [(keys.next("KV.PUT @ 1 TTL 600").decode(), 10)]
+    assert contexts[-1][0] == keys.context()
+    keys.call(f"KV.BUCKET b conflicts={conflicts}; wait 10000; PING")
+    for keys.number, (context, minutes) in enumerate(contexts, 1):
+        # The coordinator of the second put no longer holds the value that was read.
+        keys.call(f"KV.PUT @ first CTX {context}; KV.PUT @ second CTX {context}")
+        value, _, written_ms, expiry_ms = keys.call("KV.GET @")[1][-1]
+        assert (value, round((expiry_ms - written_ms) / 60_000) if expiry_ms else -1) == (b"second", minutes)
+
+
 def test_conditional_puts_and_transactions_keep_the_ttl_of_a_key_whose_context_they_have() -> None:
     keys = keys_in("conflicts=none")
     for write, minutes in [

@@ -183,8 +183,9 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For a plain value: the actors whose values had expired, so the client did not see them. A put with this context
     keeps those values, because another replica may have extended their TTL."""
     own_expiry_ms: Annotated[int, Meta(ge=-1, le=COUNT_MAX)] = -1
-    """In an always-writable bucket: the expiry of the values that were read (0: never), or -1 if no client has set one.
-    A put with this context gets it even if its coordinator has never held those values."""
+    """The expiry of the values that were read (0: never), or -1 if no client has set one. A put with this context gets
+    it even if its coordinator does not hold those values. A `conflicts=none` bucket's contexts have it too, because the
+    bucket may be always-writable by the time of the put."""
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)

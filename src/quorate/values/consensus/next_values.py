@@ -56,7 +56,7 @@ from quorate.values.plain.results import get_result
 from quorate.values.requests import Delivery, PutRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
-from quorate.values.versions.contexts import context_of
+from quorate.values.versions.contexts import context_of, with_expiry_of
 from quorate.values.versions.retention import has_long_ended_list
 from quorate.values.versions.write_rules import WriteRules
 
@@ -351,8 +351,11 @@ class ConsensusValue:
 
     def _done_result(self, outcomes: tuple[object, ...] = ()) -> PutResult:
         record = self.record
+        context = context_of(record, self._key_hash)
         siblings = 0 if record is None else len(record.siblings)
-        return PutResult(context_of(record, self._key_hash), siblings, outcomes)  # type: ignore[arg-type]
+        if record is not None and not record.elements:
+            context = with_expiry_of(context, record.siblings)
+        return PutResult(context, siblings, outcomes)  # type: ignore[arg-type]
 
 
 def _holds_a_string(record: Record) -> bool:

@@ -38,7 +38,7 @@ def get_result(record: Record | None, name: int, now_ms: int, shows: bool = Fals
     if not record.elements:
         live = live_siblings(record, now_ms)
         if not shows:
-            return GetResult(context_of(record, name), live)
+            return GetResult(with_expiry_of(context_of(record, name), live), live)
         context = client_context(record, name)
         return GetResult(context if live and len(record.siblings) == 1 else with_expiry_of(context, live), live)
     found = key_epoch_of(record, now_ms)
@@ -53,7 +53,7 @@ def get_result(record: Record | None, name: int, now_ms: int, shows: bool = Fals
         if found.hides_fields:
             collection = replace(collection, fields_expired_ms=now_ms)
         context = context_with_totals(record, name, shows)
-        if shows and found.own:
+        if found.own:
             context = replace(context, own_expiry_ms=found.expiry_ms)
         return GetResult(context, [], collection)
     siblings = with_counter(found.siblings, elements)
@@ -64,8 +64,7 @@ def get_result(record: Record | None, name: int, now_ms: int, shows: bool = Fals
             replace(one, kind=blind if has_blind_flag(one.kind) else kind, expiry_ms=found.expiry_ms)
             for one in siblings
         ]
-    context = context_with_totals(record, name, shows)
-    return GetResult(with_expiry_of(context, siblings) if shows else context, siblings)
+    return GetResult(with_expiry_of(context_with_totals(record, name, shows), siblings), siblings)
 
 
 def context_with_totals(record: Record, name: int, shows: bool) -> Context:

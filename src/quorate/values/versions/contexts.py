@@ -75,7 +75,7 @@ def own_expiry_of(siblings: list[Sibling]) -> int:
     values = [one for one in siblings if one.kind != TOMBSTONE]
     if not values:
         return -1
-    last = longest_lived(values)
+    last = values[0] if len(values) == 1 else longest_lived(values)
     return own_expiry_ms(last.kind, last.expiry_ms)
 
 

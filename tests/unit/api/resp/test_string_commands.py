@@ -316,8 +316,8 @@ def test_ttls_can_be_set_and_removed() -> None:
 
 def test_a_ttl_change_does_not_rewrite_the_value() -> None:
     session = Session()
-    session.call("KV.PUT", "k", "one")
-    session.call("KV.PUT", "k", "two", "CTX", "")
+    session.call("KV.PUT", "k", "one", "TTL", 0)
+    session.call("KV.PUT", "k", "two", "CTX", "", "TTL", 0)
     before = session.call("KV.GET", "k")
     requests = len(session.store.requests)
     for arguments in (["EXPIRE", "k", 10], ["GETEX", "k", "EX", 10], ["PERSIST", "k"]):

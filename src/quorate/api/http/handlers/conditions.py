@@ -1,9 +1,9 @@
 """Conditional writes (RFC 9110, §13), which only `conflicts=none` buckets support.
 
-In such a bucket, a value's entity tag is its context in quotes. The store checks one condition for each write: present,
-absent or unchanged. HTTP allows more complex conditions, so the first attempt uses a store condition that is at least
-as strict as the request's. If that fails, the HTTP conditions are evaluated on the value that the store returns, and
-the next attempt requires that value to be unchanged.
+In such a bucket, a value's entity tag is a context in quotes (`condition_tag`). The store checks one condition for each
+write: present, absent or unchanged. HTTP allows more complex conditions, so the first attempt uses a store condition
+that is at least as strict as the request's. If that fails, the HTTP conditions are evaluated on the value that the
+store returns, and the next attempt requires that value to be unchanged.
 
 A write whose conditions are not met gets a 412 with the current value, which saves the client a read.
 """
@@ -16,7 +16,7 @@ from multidict import CIMultiDict
 
 from quorate.api.http.bodies import send
 from quorate.api.http.call import Call
-from quorate.api.http.handlers.siblings import documents_of, header_token
+from quorate.api.http.handlers.siblings import condition_tag, documents_of, header_token
 from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
 from quorate.base.errors import CallerError
@@ -96,7 +96,7 @@ async def _write_if_match(
 
 def _preconditions_hold(call: Call, found: GetResult) -> bool:
     options, siblings = call.options, siblings_of(found)
-    tag = header_token(call, found.context) if siblings else None
+    tag = condition_tag(call, found.context, header_token(call, found.context)) if siblings else None
     modified_ms = max([sibling.time >> 16 for sibling in siblings], default=0)
     if not is_unchanged(options.get("If-Match"), options.get("If-Unmodified-Since"), tag, modified_ms):
         return False

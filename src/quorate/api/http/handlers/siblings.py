@@ -50,9 +50,15 @@ def header_token(call: Call, context: Context) -> str:
     """Encode a context for a response's headers. Only the totals of counters can make it too long for a proxy."""
     if not context.marks:
         return encode_context(context)
-    if call.supports_conditions:  # It is also the ETag, which all hosts must agree on. A condition needs no totals.
+    if call.supports_conditions:  # All hosts must agree on the ETag (`condition_tag`). A condition needs no totals.
         return encode_context(context, _HEADER_TOKENS_BYTES_MAX // 2)
     return encode_compressed_context(context, _HEADER_TOKENS_BYTES_MAX)
+
+
+def condition_tag(call: Call, context: Context, token: str) -> str:
+    """The entity tag of a value in a `conflicts=none` bucket, whose `header_token` is `token`. It is the context
+    without its expiry, so that all releases compute the same tag."""
+    return token if context.own_expiry_ms < 0 else header_token(call, replace(context, own_expiry_ms=-1))
 
 
 async def respond_to_get(call: Call, result: GetResult) -> Response:
@@ -65,8 +71,10 @@ async def respond_to_get(call: Call, result: GetResult) -> Response:
             detail = "the key was deleted, or its value has expired"
         raise Problem("not-found", detail, {"Quorate-Context": token}, context=token)
     multipart = len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
-    is_condition = len(siblings) == 1 and call.supports_conditions
-    tag = token if is_condition else _entity_tag(result.context, token, siblings, multipart)
+    if len(siblings) == 1 and call.supports_conditions:
+        tag = condition_tag(call, result.context, token)
+    else:
+        tag = _entity_tag(result.context, token, siblings, multipart)
     headers = VALUE_SECURITY_HEADERS.copy()
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'

@@ -18,7 +18,7 @@ from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body, read_value
 from quorate.api.http.call import Call, Response, ShortResponse
 from quorate.api.http.handlers.conditions import has_entity_tag, is_conditional, precondition_problem, write_if_met
-from quorate.api.http.handlers.siblings import header_token, respond_to_get
+from quorate.api.http.handlers.siblings import condition_tag, header_token, respond_to_get
 from quorate.api.http.problems import Problem
 from quorate.base.byte_scans import is_object_or_array
 from quorate.data.keys import condition_of_context
@@ -111,5 +111,5 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
     token = header_token(call, result.context)
     headers = {"Quorate-Context": token}
     if call.supports_conditions and not (request.delete or typed):
-        headers["ETag"] = f'"{token}"'
+        headers["ETag"] = f'"{condition_tag(call, result.context, token)}"'
     return ShortResponse(204, headers)
