@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.clusters.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
+from tests.support.clusters.redis_cluster import RedisCluster, drop, on_numbered_key, tagged_cluster
 from tests.support.protocols.cluster_client import session_of
 from tests.support.scenarios.commands import code_or_value, each_bucket_kind
 from tests.support.scenarios.importing import (
@@ -195,6 +195,18 @@ def test_json_replaces_a_collection_only_with_a_chosen_content_type(conflicts: s
         ("INCR @", "KV.PUT @ [1]"),
     ]:
         assert keys.next(f"{before}; {write}; GET @") == b"[1]", (before, write)
+
+
+@ALWAYS_WRITABLE
+def test_a_replica_that_has_missed_a_collection_refuses_json_with_its_context(conflicts: str) -> None:
+    keys = keys_in(f"conflicts={conflicts}")
+    cluster = keys.cluster
+    stop_dropping = drop(cluster, lambda _, target, message: target == cluster.second and hasattr(message, "key"))
+    keys.number = 1
+    context = keys.call("HSET @ f 1; KV.GET @", cluster.first)[0].decode()
+    stop_dropping()
+    assert code_or_value(keys.call(f"KV.PUT @ [1] CTX {context}", cluster.second)) == "WRONGTYPE"
+    assert keys.call("HGET @ f") == b"1"
 
 
 @each_bucket_kind

@@ -3,7 +3,12 @@
 A get returns a collection as JSON, which a program may change and put back. So a JSON object or array replaces a
 collection only if its writer has chosen a content type. Counters need no such rule: any number can be incremented.
 
-The coordinator checks only its own record. Reading the other replicas first would double the cost of most JSON puts.
+The coordinator checks its own record. If that lacks a version that the put's context covers, it first reads the other
+replicas. So in an always-writable bucket, a put still replaces a collection if it has no context and its coordinator
+has missed all of the collection's writes, or if no replica with the collection can be reached.
+
+Rejected: a read before every JSON put, which would double its cost. Also rejected: refusing in the put's second round,
+because the first has by then stored the value on W nodes, and readers may have seen it.
 """
 
 from quorate.base.failure import Failure

@@ -307,11 +307,11 @@ class PlainPath(Path):
 
 
 def _has_incomplete_context(request: PutRequest) -> bool:
-    """True if the put's context may be incomplete, because it had no room for all of the key's counter totals or retry
-    ids.
+    """True if the put's context may lack what the put needs: the type of the value that was read, or counter totals or
+    retry ids for which it had no room.
     """
     context = request.context
-    return context is not None and (bool(context.marks) or repeats.needs_version(context))
+    return context is not None and (request.spares_collection or bool(context.marks) or repeats.needs_version(context))
 
 
 def _is_set_or_del(request: PutRequest) -> bool:

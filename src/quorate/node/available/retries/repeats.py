@@ -59,6 +59,8 @@ def needs_read(node: NodeContext, placement: Placement, key: bytes, request: Put
     context = request.context
     if context is not None and (PARTIAL in context.marks or _must_hold_version(node, placement, key, context)):
         return True
+    if context is not None and request.spares_collection and lacks_versions(node, key, context.clock):
+        return True  # The client may have read a collection (`values.plain.flattening`).
     return is_repeat(request) or (request.read_clock is not None and lacks_versions(node, key, request.read_clock))
 
 
