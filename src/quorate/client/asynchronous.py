@@ -28,6 +28,7 @@ from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.calls.batches import read_all, write_all
+from quorate.client.flattening import check_keys, needs_check
 from quorate.client.indexed_writes import codec_for_write
 from quorate.client.options import SEEDS_DEFAULT, TIMEOUT_DEFAULT_MS, connection_options, given_timeout, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
@@ -218,6 +219,7 @@ class Bucket[Written = Any, Read = Any]:
         """
         codec = codec or self._codec
         writer = None if codec is None else await codec_for_write(self._calls, self._name, codec, timeout_ms)
+        level = self._calls.level()
         command = commands.put_command(
             self._name,
             key,
@@ -230,8 +232,10 @@ class Bucket[Written = Any, Read = Any]:
             writer,
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
-            self._calls.level(),
+            level,
         )
+        if needs_check(level, value, content_type, writer):
+            await check_keys(self._calls, self._name, [key], timeout_ms)
         return await self._write(command, key, codec, timeout_ms)
 
     async def add(
@@ -343,6 +347,8 @@ class Bucket[Written = Any, Read = Any]:
             except CallerError as error:
                 raise CallerError(f"nothing was written, because of key {key!r:.100}: {error}") from None
             writes[key].queue_behind(len(writes) - 1)
+        unchecked = [key for key, value in values.items() if needs_check(level, value, None, writer)]
+        await check_keys(self._calls, self._name, unchecked, timeout_ms)
         return await self._write_many(writes, timeout_ms)
 
     async def delete_many[KeyT: Key](

@@ -13,6 +13,7 @@ from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.client.calls import Calls, document
+from quorate.client.flattening import check_keys, needs_check, refuse_flattening
 from quorate.client.indexed_writes import codec_for_write
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.running_transaction import RUNNING_TRANSACTION
@@ -206,11 +207,22 @@ class TransactionBucket[Written = Any, Read = Any]:
         the key keeps its own TTL, unless you pass `ttl`."""
         name = commands.name_of(self._name, key)
         writer = await self._transaction._codec_for_write(self._name, codec or self._codec)
+        level = self._transaction._calls.level()
+        if needs_check(level, value, content_type, writer):
+            await self._refuse_flattening(name, key)
         self._transaction._check_open()
         data, stored_type = encode_value(value, content_type, writer)
-        is_implied = content_type is None and commands.must_mark_implied(data, self._transaction._calls.level())
+        is_implied = content_type is None and commands.must_mark_implied(data, level)
         verb = b"IMPLIED" if is_implied else b"PUT"
         self._transaction._clauses_by_key[name] = (verb, name, data, stored_type.encode(), _encode_ttl(ttl))
+
+    async def _refuse_flattening(self, name: bytes, key: Key) -> None:
+        transaction = self._transaction
+        if name in transaction._clauses_by_key or name in transaction._replies_by_key:
+            refuse_flattening(key, await self.get(key))
+        else:  # This read is no part of the transaction, so it causes no conflicts.
+            timeout_ms = transaction._time_budget.request_ms(monotonic() * 1000)
+            await check_keys(transaction._calls, self._name, [key], timeout_ms)
 
     async def add(self, value: Written, *, ttl: Seconds | None = None, content_type: str | None = None) -> str:
         """Store `value` under a new, random key, and return that key. Each run of the transaction chooses another."""

@@ -18,6 +18,7 @@ from quorate.client import asynchronous_indexes as indexes
 from quorate.client import asynchronous_transactions as transactions
 from quorate.client.blocking import Blocking, blocking, finish, iterating
 from quorate.client.calls.synchronous import SyncCalls
+from quorate.client.flattening import check_keys, needs_check
 from quorate.client.indexed_writes import codec_for_write
 from quorate.client.options import SEEDS_DEFAULT, TIMEOUT_DEFAULT_MS, connection_options, given_timeout, traced
 from quorate.client.running_transaction import RUNNING_TRANSACTION
@@ -231,6 +232,7 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
         keep their TTL."""
         codec = codec or self._codec
         writer = None if codec is None else finish(codec_for_write(self._calls, self._name, codec, timeout_ms))
+        level = self._calls.level()
         command = commands.put_command(
             self._name,
             key,
@@ -243,8 +245,10 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
             writer,
             strict,
             commands.condition_of(context, if_absent, if_present, if_context),
-            self._calls.level(),
+            level,
         )
+        if needs_check(level, value, content_type, writer):
+            finish(check_keys(self._calls, self._name, [key], timeout_ms))
         return self._write(command, key, codec, timeout_ms)
 
     def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:

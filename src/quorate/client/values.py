@@ -285,6 +285,12 @@ def not_met(verb: str, reply: list[Any], codec: Codec | None, key: object = None
     return ConditionNotMet(f"{verb} was not done, because its condition is not met: the key holds {found}", got)
 
 
+def collection_type_of(got: Got) -> str:
+    """Return the content type of a map, set or other collection, or "" for any other result."""
+    rows = got._rows
+    return rows[0][1].decode() if rows and _COLLECTION_TYPE_PATTERN.fullmatch(rows[0][1]) else ""
+
+
 def refuse_collection(got: Got, key: object, *, in_transaction: bool = False) -> None:
     """Raise `WrongType` if an update would replace a map, set or other collection by a plain value."""
     for row in got._rows:

@@ -15,7 +15,7 @@ from typing import IO, Any
 import click
 
 from quorate.base.byte_scans import is_object_or_array
-from quorate.base.errors import CallerError, ConditionNotMet, QuorateError
+from quorate.base.errors import CallerError, ConditionNotMet, QuorateError, WrongType
 from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import canonical_name, check_tag, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX
@@ -32,6 +32,13 @@ from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
+_COLLECTION_BY_REDIS_TYPE = {
+    b"hash": "hash",
+    b"list": "list",
+    b"set": "set",
+    b"zset": "sorted-set",
+    b"stream": "stream",
+}
 
 key_arguments = stack_decorators(click.argument("bucket"), click.argument("key", required=False, metavar="KEY"))
 w_option = click.option(
@@ -113,8 +120,19 @@ def put_command(
     with cluster.link(patience_ms=timeout_ms) as link:
         if may_be_collection and level_of_reply(link.command("KV.RING")) >= LEVEL_0_18:
             options.append("IMPLIED")
+        elif may_be_collection and (kind := _collection_type_of(link, name)):  # Some nodes may not know IMPLIED.
+            raise WrongType(
+                f"nothing was written: {bucket}/{key} holds a {kind}, which this would turn into a plain value. To "
+                f"keep its type, add --type application/vnd.quorate.{kind}+json. To replace it, add --type json"
+            )
         reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
     _print_context(reply, bucket, key, as_json)
+
+
+def _collection_type_of(link: Link, name: bytes) -> str | None:
+    with contextlib.suppress(QuorateError):  # A put can succeed where a read fails.
+        return _COLLECTION_BY_REDIS_TYPE.get(link.command("TYPE", name))
+    return None
 
 
 @click.command(
