@@ -6,7 +6,7 @@
 Three nodes (rocksdb), and clients that send one request at a time.
 
     requests  the rate and processor time of each operation. The stores take turns, and each ratio is the median of the
-              rounds' ratios. A Query returns ten items. An `ADD` also stores a completion record, for retries
+              rounds' ratios. A Query returns ten items. An `ADD` also stores an update record, for retries
     http      PutItem and GetItem beside HTTP's put and get. A table is a `conflicts=none` bucket
     queries   the time of a Query in two tables whose sizes differ tenfold
     stream    how soon a change appears in the stream

@@ -233,7 +233,7 @@ def test_a_write_ends_if_the_suspected_replica_that_it_needs_never_answers():
 
 @pytest.mark.parametrize("seed", [62, 77, 87])
 def test_appends_are_served_while_one_replica_is_down_and_the_others_keep_stalling(seed):
-    """In seed 77 the completion records are slow. In the others, the only other live replica becomes a suspect."""
+    """In seed 77 the take records are slow. In the others, the only other live replica becomes a suspect."""
     rng = random.Random(seed)
     cluster, servers = start("lww", 5)
     replicas = cluster.preference_list(b"k")[0]

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 
 from quorate.api.http import parameters
-from quorate.api.http.completions import KEPT_MS
+from quorate.api.http.response_records import KEPT_MS
 from quorate.api.http.routes import ROUTES
 from quorate.data.rights import Need
 from tests.support.processes.http_requests import send_http_request

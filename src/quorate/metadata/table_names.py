@@ -15,26 +15,26 @@ ITEM_PREFIX: Final = b"i"
 """The start of the keys of a table's items."""
 TABLE_KEY_PATTERN: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
 """Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
-HTTP_COMPLETION_PREFIX: Final = b"http "
-_HTTP_COMPLETION_PATTERN: Final = re.compile(HTTP_COMPLETION_PREFIX + rb"[0-9a-f]{32}\Z")
-_ITEM_COMPLETIONS_PATTERN: Final = re.compile(rb"r[0-9a-f]{4}\{")
+RESPONSE_RECORD_PREFIX: Final = b"http "
+_RESPONSE_RECORD_PATTERN: Final = re.compile(RESPONSE_RECORD_PREFIX + rb"[0-9a-f]{32}\Z")
+_UPDATE_RECORDS_PATTERN: Final = re.compile(rb"r[0-9a-f]{4}\{")
 
 
 def is_dynamodb_bucket(bucket: bytes) -> bool:
     return bucket == TOKEN_BUCKET or bucket.startswith(BUCKET_PREFIX)
 
 
-def is_completion_key(bucket: bytes, key: bytes) -> bool:
+def is_reply_key(bucket: bytes, key: bytes) -> bool:
     """True if the key holds the replies to an item's updates, or to an HTTP request. No client may list or read it,
     because the replies may quote deleted values, and may belong to other users."""
     if bucket.startswith(BUCKET_PREFIX):
-        return _ITEM_COMPLETIONS_PATTERN.match(key) is not None
-    return bucket_name(bucket) == TOKEN_BUCKET and _HTTP_COMPLETION_PATTERN.match(key) is not None
+        return _UPDATE_RECORDS_PATTERN.match(key) is not None
+    return bucket_name(bucket) == TOKEN_BUCKET and _RESPONSE_RECORD_PATTERN.match(key) is not None
 
 
-def refuse_completion_key(bucket: bytes, key: bytes) -> None:
+def refuse_reply_key(bucket: bytes, key: bytes) -> None:
     """Raise `CallerError` if a client has named a key that it may not read."""
-    if is_completion_key(bucket, key):
+    if is_reply_key(bucket, key):
         raise CallerError("this key is reserved for the replies to retries of DynamoDB's and HTTP requests")
 
 

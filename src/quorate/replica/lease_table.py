@@ -19,7 +19,7 @@ get the same data. With several regions it also needs a lease in the first regio
 (`node.available.leases.first_region`). The same applies to a GETSET that finds a counter, and so resets it.
 
 A lease that expires, or whose write fails, may leave a pop or GETDEL *in doubt*: its data may or may not be removed.
-Later holders then list what they take in *completion records* (`values.crdt.takes`).
+Later holders then list what they take in *take records* (`values.crdt.takes`).
 
 Grants are kept in memory, so a restarted node grants nothing for `HOLD_MS`.
 
@@ -30,7 +30,7 @@ which may already be acknowledged.
 
 from typing import Final
 
-from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS
+from quorate.values.crdt.takes import TAKE_RECORDS_KEPT_MS
 
 WRITE: Final = 0
 """The lease mode for a write that depends on the old value (see `needs_lease`)."""
@@ -92,7 +92,7 @@ class LeaseTable:
         """The latest `Grant.until` of all expired grants that were revoked. New holders must write after this time."""
         self._in_doubt_until_ms: dict[bytes, float] = {}
         """Maps each key with a pop or GETDEL of unknown outcome to the time until which lease holders must write
-        completion records. The oldest key comes first."""
+        take records. The oldest key comes first."""
         self._all_in_doubt_ms = float("-inf")
 
     def grants(self, asked: Grant, hold_ms: float, now_ms: float, round_trip_ms: float = 0.0) -> bool:
@@ -128,7 +128,7 @@ class LeaseTable:
         self._remove_grant(grant)
         return grant.is_granted
 
-    def needs_completions(self, granted: Grant, now_ms: float) -> bool:
+    def needs_take_records(self, granted: Grant, now_ms: float) -> bool:
         """True if a pop or GETDEL under an earlier lease on the key may have an unknown outcome. If `granted` is a
         `WRITE` or `MOVE` lease, this is also True while the key has another `WRITE` lease that was granted and never
         ended."""
@@ -140,10 +140,10 @@ class LeaseTable:
     def suspect_all(self, since_ms: float) -> None:
         """Assume that any key may have a pop or GETDEL of unknown outcome, because this node does not know how the
         leases before `since_ms` ended."""
-        self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
+        self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + TAKE_RECORDS_KEPT_MS)
 
     def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:
-        until_ms = grant.ends_ms + COMPLETIONS_KEPT_MS
+        until_ms = grant.ends_ms + TAKE_RECORDS_KEPT_MS
         self._in_doubt_until_ms[grant.key] = max(until_ms, self._in_doubt_until_ms.pop(grant.key, until_ms))
         oldest = next(iter(self._in_doubt_until_ms))
         if self._in_doubt_until_ms[oldest] <= now_ms or len(self._in_doubt_until_ms) > GRANTS_MAX:

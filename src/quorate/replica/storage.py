@@ -17,7 +17,6 @@ from quorate.dynamo.store.storage import Storage
 from quorate.dynamo.versions.record import Record
 from quorate.metadata.view import NodeView
 from quorate.replica.arrivals import Arrivals
-from quorate.replica.completion_store import CompletionStore
 from quorate.replica.consensus.emptied_note import EmptiedNote
 from quorate.replica.consensus.record_store import ConsensusStore
 from quorate.replica.consensus.tail_store import TailStore
@@ -35,6 +34,7 @@ from quorate.replica.retries.deduplication import has_replaced_list
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.replica.sizes.counters import SizeCounters
+from quorate.replica.take_record_store import TakeRecordStore
 from quorate.replica.tombstones.due_keys import DueKeys
 from quorate.replica.tombstones.stamp_store import load_stamps
 from quorate.replica.values import NodeValues
@@ -64,7 +64,7 @@ class NodeStorage(Storage):
         self.element_versions = ElementVersions(self.versions, self.new_versions, ports.clock)
         self.cold_pages = ColdPages(self.cold_reads, self.pages, self.records)
         self.stamps = load_stamps(engine, self.commits)
-        self.completions = CompletionStore(ports, self.commits)
+        self.take_records = TakeRecordStore(ports, self.commits)
         self.counted_versions = CountedVersions()
         self.lone_spans = LoneSpans(ports, view, self)
         self.consensus_records = ConsensusStore(engine, self.commits, self.records, self.pages, self.recent, view)

@@ -5,11 +5,11 @@ from functools import partial
 
 import pytest
 
-from quorate.api.http.completions import Completion, CompletionRecord, StoredResponse, UnusedRecords
+from quorate.api.http.response_records import AttemptRecorder, ResponseRecord, StoredResponse, UnusedRecords
 from quorate.base import steps
 from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.ports import Space
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.net.waits import run
 from quorate.server.runtime.requested_compaction import without_replies
 from tests.support.clusters.table_cluster import TABLE, TableCluster, item, values
@@ -109,14 +109,14 @@ def test_an_update_that_races_with_a_delete_leaves_no_reply_with_the_item(delay_
     cluster = TableCluster()
     cluster.create()
     cluster.ask("PutItem", Item=item(pk="a", mail=SECRET, n=1))
-    replies = send_update(cluster, amount=0, node=2)  # It changes only the completion records.
+    replies = send_update(cluster, amount=0, node=2)  # It changes only the update records.
     cluster.world.run(delay_ms)
     cluster.ask("DeleteItem", 3, Key=KEY)
     cluster.until(lambda: replies)
     assert not records_with_secret(cluster)
 
 
-def test_no_redis_command_shows_completion_records():
+def test_no_redis_command_shows_update_records():
     cluster = cluster_with_reply()
     client = client_of(cluster, 2)
     assert not isinstance(client.call("KV.FEED", "ON", BUCKET), Exception)
@@ -171,7 +171,7 @@ def test_a_compaction_erases_the_stored_bodies_of_http_responses():
     cluster = TableCluster()
 
     def call(start):
-        record = CompletionRecord(*cluster.parts(1), bytes(16), "attempt", UnusedRecords())
+        record = AttemptRecorder(*cluster.parts(1), bytes(16), "attempt", UnusedRecords())
         return cluster.call(partial(steps.run, start(record)))
 
     assert call(lambda record: record.create()) is None
@@ -181,7 +181,7 @@ def test_a_compaction_erases_the_stored_bodies_of_http_responses():
     assert isinstance(client.call("GET", f"dynamodb:http {bytes(16).hex()}"), Exception)
     assert call(lambda record: record.create()).response.body
     assert remove_copies(cluster) == []
-    assert call(lambda record: record.create()) == Completion()
+    assert call(lambda record: record.create()) == ResponseRecord()
 
 
 def take_secrets(cluster):

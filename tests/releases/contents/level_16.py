@@ -1,4 +1,4 @@
-"""The data formats that feature level 16 added: shared times, edited strings, the terms of arrays, and the completion
+"""The data formats that feature level 16 added: shared times, edited strings, the terms of arrays, and the response
 records of HTTP requests."""
 
 import json
@@ -48,7 +48,7 @@ class RetriedIncrement(StoredFeature):
         assert self._increment(nodes, 1, "first") == 1 and self._increment(nodes, 1, "second") == 2
 
     def check(self, nodes, node):
-        assert self._increment(nodes, node, "first") == 1, "the completion record answers the retry"
+        assert self._increment(nodes, node, "first") == 1, "the response record answers the retry"
 
     def check_changes(self, nodes):
         assert self._increment(nodes, 1, "third") == 3

@@ -1,4 +1,4 @@
-"""DynamoDB's tables, and the completion records of their updates."""
+"""DynamoDB's tables, and their update records."""
 
 from contextlib import closing
 
@@ -40,7 +40,7 @@ class Table(StoredFeature):
 
 
 class RetriedUpdates(StoredFeature):
-    """The completion records of DynamoDB updates. `Table` must be stored first."""
+    """DynamoDB's update records. `Table` must be stored first."""
 
     level = 9
 
@@ -49,7 +49,7 @@ class RetriedUpdates(StoredFeature):
         assert count_visit(nodes, 1, "second", attempt=1) == "2"
 
     def check(self, nodes, node):
-        assert count_visit(nodes, node, "first", attempt=2) == "1", "the completion record answers the retry"
+        assert count_visit(nodes, node, "first", attempt=2) == "1", "the update record answers the retry"
 
     def check_changes(self, nodes):
         assert count_visit(nodes, 1, "third", attempt=1) == "3"

@@ -35,7 +35,7 @@ class Pops(StoredFeature):
 
     def store(self, nodes, release):
         nodes.stop(1)
-        nodes.start(release, 1)  # For six minutes after a restart, n1's leases leave completion records.
+        nodes.start(release, 1)  # For six minutes after a restart, n1's leases leave take records.
         with nodes.redis(1) as db:
             for number in range(KEYS):
                 db.zadd(f"types:jobs{number}", {"first": 1, "second": 2})

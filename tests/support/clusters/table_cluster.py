@@ -12,7 +12,7 @@ from quorate.base import steps
 from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.data.tables.upkeep import TableUpkeep
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from tests.support.clusters.membership_cluster import MembershipCluster

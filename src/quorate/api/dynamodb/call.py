@@ -8,7 +8,7 @@ from quorate.api.dynamodb.shapes import Shape
 from quorate.data.rights import Need
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.data.tables.local_catalog import local_session
 from quorate.data.tables.table import Table, bucket_of
 

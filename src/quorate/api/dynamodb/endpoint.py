@@ -39,8 +39,8 @@ from quorate.data.failures import Failed
 from quorate.data.rights import Need
 from quorate.data.session import Operation
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.completions import Attempt
 from quorate.data.tables.errors import TableError
+from quorate.data.tables.idempotency import Attempt
 from quorate.data.tables.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_MAX, RESERVED_BYTES_MAX
 from quorate.data.tables.storage import encode
 from quorate.data.tables.table import bucket_of

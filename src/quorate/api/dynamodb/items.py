@@ -11,7 +11,7 @@ from quorate.api.dynamodb.capacity import CAPACITY_PARAMETER, METRICS_PARAMETER,
 from quorate.api.dynamodb.clauses import PLACEHOLDER_PARAMETERS, PROJECTION_PARAMETERS, Clauses, parse_clauses
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, validation_error
 from quorate.data.session import Session
-from quorate.data.tables import completions, writes
+from quorate.data.tables import idempotency, writes
 from quorate.data.tables.errors import TableError, WrongOperandType, invalid, invalid_parameter
 from quorate.data.tables.expressions import syntax
 from quorate.data.tables.expressions.evaluation import evaluate_in_steps, project, project_flat
@@ -148,8 +148,8 @@ async def write_item(kind: int, call: Call, request: Document) -> Document:
 async def apply_write(call: Call, parsed: ParsedWrite) -> Document:
     """Validate and apply one write, and return a reply like that of UpdateItem."""
     write, request, session, catalog = await validate_write(call, parsed), parsed.request, call.session, call.catalog
-    if call.attempt is not None and write.actions and completions.are_needed(write):
-        return await completions.update_once(
+    if call.attempt is not None and write.actions and idempotency.are_needed(write):
+        return await idempotency.update_once(
             session, catalog, write, call.attempt, partial(_build_write_reply, request, write)
         )
     needs_old = request.get("ReturnValues", "NONE") != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"

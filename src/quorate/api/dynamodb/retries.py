@@ -2,7 +2,7 @@
 
 AWS's clients repeat a request after a 500 or a lost reply, always with the same invocation id. A node caches
 the replies to recent writes, and answers a later attempt from that cache. Updates that must not run twice also store
-completion records, which all nodes see (`data.tables.completions`).
+update records, which all nodes see (`data.tables.idempotency`).
 
 A node also remembers the attempts that it has refused. A retry whose earlier attempts were all refused needs no record.
 """
@@ -20,7 +20,7 @@ from quorate.api.dynamodb.service import Reply
 from quorate.base import steps
 from quorate.base.limits import MIB
 from quorate.data.session import Operation
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.data.tables.storage import encode
 from quorate.interface.store import Refusals
 
@@ -145,8 +145,8 @@ class RetryDeduplicator:
         self._running_requests[key] = entry
         reply = await run(attempt)
         del self._running_requests[key]
-        # An update with an unknown outcome and no completion record must not run again, so retries get the same 500.
-        is_in_doubt = reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_completion
+        # An update with an unknown outcome and no update record must not run again, so retries get the same 500.
+        is_in_doubt = reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_update_record
         if is_in_doubt or (reply.status == 200 and type(reply.document) is not ReadResult):
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))

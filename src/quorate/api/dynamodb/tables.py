@@ -16,7 +16,7 @@ from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.data.session import raise_if_failure
-from quorate.data.tables import completions, indexes, limits, local_catalog
+from quorate.data.tables import idempotency, indexes, limits, local_catalog
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found
 from quorate.data.tables.table import Table
 
@@ -101,7 +101,7 @@ async def delete_table(call: Call, request: Document) -> Document:
     if call.catalog.node.ring().further:
         # During a cut, the deciding region could hide the table, but not finish its deletion.
         raise_if_failure(await steps.Wait[Failure | None](call.catalog.node.confirm_ring))
-    table_id = await completions.table_to_delete(call.session, call.catalog, name, call.attempt)
+    table_id = await idempotency.table_to_delete(call.session, call.catalog, name, call.attempt)
     try:
         return {"TableDescription": describe_table_state(call, await call.catalog.delete(call.session, name, table_id))}
     except TableError as error:

@@ -14,9 +14,9 @@ from quorate.api.dynamodb.shapes import Shape, list_of, required, structure
 from quorate.base.keyspace import TOKEN_BUCKET
 from quorate.data.keys import Key
 from quorate.data.tables import limits, reads, writes
-from quorate.data.tables.completions import Token
 from quorate.data.tables.errors import KeyMismatch, TableError, invalid
 from quorate.data.tables.expressions.syntax import Constant
+from quorate.data.tables.idempotency import Token
 from quorate.data.tables.storage import ITEM_DECODER, load
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item, checked_item, item_size, value_size

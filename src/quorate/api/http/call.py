@@ -28,7 +28,7 @@ from quorate.data.session import Operation, Session
 from quorate.data.session_settings import DEFAULTS, Options
 from quorate.data.tables.internal_keys import check_plain_write
 from quorate.interface.store import Store
-from quorate.metadata.table_names import refuse_completion_key
+from quorate.metadata.table_names import refuse_reply_key
 from quorate.metadata.users import Account
 
 Arguments = TypeVarTuple("Arguments")
@@ -121,7 +121,7 @@ class Call:
         """Raise `CallerError` if the key in the path or query holds stored replies."""
         bucket: bytes = self.path.get("bucket", b"")
         if bucket.startswith(TOKEN_BUCKET):
-            refuse_completion_key(bucket, self.path.get("key") or self.options.get("key", b""))
+            refuse_reply_key(bucket, self.path.get("key") or self.options.get("key", b""))
 
     def check_written_key(self, key: Key | None = None) -> None:
         """Raise `CallerError` if the request writes an internal key. By default, that is the key in its path."""

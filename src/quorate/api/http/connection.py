@@ -31,9 +31,9 @@ from multidict import MultiMapping
 from quorate.api.audit import Audit
 from quorate.api.client_presence import ClientPresence, LoopLag
 from quorate.api.http import direct
-from quorate.api.http.completions import UnusedRecords
 from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
+from quorate.api.http.response_records import UnusedRecords
 from quorate.api.http.turn import Turn
 from quorate.api.logins import Login, Logins
 from quorate.api.password_uses import Use

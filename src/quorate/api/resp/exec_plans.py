@@ -304,17 +304,19 @@ def _key_usage_of(command: Command, keys: list[Key], patterns: int, transactiona
     runs_on_copies = command.first_key and command.run is not None
     if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not runs_on_copies:
         return _KeyUsage(command, None, writes, False)
-    registers = [key for key in keys if key[0] in transactional]
+    consensus_keys = [key for key in keys if key[0] in transactional]
     if patterns:
         named = [key for key in keys[:-patterns] if key[0] in transactional]
         stores = len(keys) - patterns > 1 and keys[1] in named
-        return _KeyUsage(command, named, stores, len(registers) == len(keys), reads_any=True)
-    if command.script is not None and len(registers) == len(keys):
+        return _KeyUsage(command, named, stores, len(consensus_keys) == len(keys), reads_any=True)
+    if command.script is not None and len(consensus_keys) == len(keys):
         # Include every script, even one without keys, because it may use keys that it does not name.
         return _KeyUsage(command, keys, writes, True)
-    if not registers:
+    if not consensus_keys:
         return None
-    return _KeyUsage(command, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
+    return _KeyUsage(
+        command, consensus_keys, writes, command.run is not None and len(consensus_keys) == len(keys), blocks
+    )
 
 
 def _transaction_of(uses: dict[int, _KeyUsage], is_required: bool, keys_max: int) -> Divided[_TransactionPart | None]:

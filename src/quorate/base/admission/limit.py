@@ -105,7 +105,7 @@ class Limit:
         self._confirmed_ms -= age_ms
 
     def is_in_doubt(self) -> bool:
-        """True if the `sender` must be asked before the write creates a version (`parts.waiting_clients`)."""
+        """True if the `sender` must be asked before the write creates a version (`peers.waiting_clients`)."""
         return self.sender != 0 and self._clock.monotonic_ms() - self._confirmed_ms > HELD_UP_MS
 
     def on_sender_asked(self) -> None:

@@ -2,7 +2,7 @@
 
     table                                   the description, as JSON
     i<schema>{<tag>}<length><pk>/<sk>       an item, as DynamoDB's JSON
-    r<schema>{<tag>}<length><pk>/<sk>       the completion records of an item's updates (`completion_records`)
+    r<schema>{<tag>}<length><pk>/<sk>       the update records of an item's updates (`update_records`)
     s<stream>.<shard>[.<page>]              the records of a stream (`streams`)
 
 The tag is a hash of the partition key, so items with the same partition key share a partition, and are in the order of

@@ -4,7 +4,7 @@ An unconditional put that needs no old item and no stream record is a single wri
 it reads the items, computes the new ones, and commits them with their stream records if none has changed. If it has one
 item, its first attempt needs no workspace (`data.transactions.uncontended`).
 
-A delete also reads the item's completion records, and erases their replies in the same commit (`completion_records`).
+A delete also reads the item's update records, and erases their replies in the same commit (`update_records`).
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,7 +21,6 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import late_writes, limits, streams
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.completion_records import completions_key, erasing_puts
 from quorate.data.tables.errors import TableError, invalid, not_found
 from quorate.data.tables.expressions.evaluation import evaluate_in_steps, is_condition_met
 from quorate.data.tables.expressions.syntax import Action, Node
@@ -38,6 +37,7 @@ from quorate.data.tables.storage import (
     wait_to_decode,
 )
 from quorate.data.tables.table import Table, is_too_large
+from quorate.data.tables.update_records import erasing_puts, update_records_key
 from quorate.data.tables.values import Item, item_size
 from quorate.data.transactions.uncontended import commit_if_uncontended
 from quorate.dynamo.requests import GetResult
@@ -195,7 +195,7 @@ async def _commit_expiry(
         else:
             unchanged[key] = found.context
 
-    await get_each(session, list(map(completions_key, keys)), erase_replies)
+    await get_each(session, list(map(update_records_key, keys)), erase_replies)
     try:
         commit = partial(session.store.transactions().commit, CommitRequest(puts, unchanged, is_traced=False))
         result = raise_if_failure(await steps.Wait[CommitResult | Failure](commit))
@@ -283,8 +283,8 @@ class _Transaction:
         self._stream_head_keys = [
             None if write.kind == CHECK else streams.head_key_for_item(write.table, write.item) for write in writes
         ]
-        self._erased_keys = [completions_key(write.key) for write in writes if write.kind in (DELETE_ITEM, EXPIRE)]
-        """The completion records of the items to delete."""
+        self._erased_keys = [update_records_key(write.key) for write in writes if write.kind in (DELETE_ITEM, EXPIRE)]
+        """The update records of the items to delete."""
         self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key]) + self._erased_keys
         self._current_until_ms = 0.0
         """The time until which the table descriptions used by the latest run are known to be current."""

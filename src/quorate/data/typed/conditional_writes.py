@@ -20,7 +20,7 @@ from quorate.data.typed.typed_values import as_typed_put, is_typed
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
-from quorate.metadata.table_names import refuse_completion_key
+from quorate.metadata.table_names import refuse_reply_key
 from quorate.values.elements.changes import ASSIGN, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
@@ -50,7 +50,7 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
         )
     require_no_conflicts(session.store, keys, "transactions need")
     for key in keys:
-        refuse_completion_key(*key)
+        refuse_reply_key(*key)
     for write in writes:
         session.database.check_value(write.value)
     puts = [

@@ -15,7 +15,7 @@ from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import Elements, Sibling
 from quorate.interface.snapshots import Entry, Place, Snapshot
 from quorate.interface.store import KeyStore
-from quorate.metadata.table_names import is_completion_key
+from quorate.metadata.table_names import is_reply_key
 from quorate.values.collections.members import Members
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import PageSet
@@ -34,7 +34,7 @@ async def read_rows(
     for entry in entries:
         if size_bytes >= RANGE_BYTES_MAX:
             return found, (entry.partition, entry.key)
-        if is_completion_key(bucket, entry.key):
+        if is_reply_key(bucket, entry.key):
             continue
         values = await _read_values(session, snapshot, bucket, entry)
         found.append((entry.key, values))
@@ -45,7 +45,7 @@ async def read_rows(
 
 async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) -> typed_parts.Part | None:
     """Read the part of a large collection that begins at `cursor`. Returns None if nothing is left."""
-    if is_completion_key(*key):
+    if is_reply_key(*key):
         return None
     entry = raise_if_failure(await snapshot.entry(key[1]))
     session = _snapshot_session(session, snapshot, entry)

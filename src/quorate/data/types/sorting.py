@@ -18,7 +18,7 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, hashes, lists, sorted_sets, strings
-from quorate.metadata.table_names import is_completion_key
+from quorate.metadata.table_names import is_reply_key
 from quorate.values.elements.elements import LIST, SET, SORTED_SET, values
 
 _LOOKUPS_PER_STEP: Final = 256
@@ -168,7 +168,7 @@ def _resolve_pattern(
     except CallerError:
         return None  # The name is too long to be a key.
     require(session.account, Need.READ, key[0])
-    return None if is_completion_key(*key) else (key, field)
+    return None if is_reply_key(*key) else (key, field)
 
 
 async def _read_string_or_field(session: Session, key: Key, field: bytes) -> bytes | None:

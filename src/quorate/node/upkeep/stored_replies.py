@@ -5,7 +5,7 @@ They are in two places, both in `conflicts=none` buckets:
 - A consensus key keeps the replies to forwarded writes and program batches (`values.consensus.completions`). Only their
   sender knows which it still awaits, and such a reply may be the only copy of a popped element. So the sender is asked
   for a write that changes nothing, but raises its floor.
-- The completion records of DynamoDB's updates and of HTTP requests are values. They are rewritten without the replies,
+- DynamoDB's update records and HTTP's response records are values. They are rewritten without the replies,
   and with the ids, so a retry gets an unknown outcome and does not run twice.
 
 Each replica scans its own store, and waits until its own copies have lost the replies that it has found.
@@ -25,7 +25,7 @@ from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.gossip.answers import answer, serve_questions
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import decode_record
-from quorate.metadata.table_names import is_completion_key
+from quorate.metadata.table_names import is_reply_key
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.common.component import Component
@@ -46,8 +46,8 @@ _RETRY_MS: Final = 500
 _POLL_MS: Final = 50
 
 WithoutReplies = Callable[[bytes, bytes, bytes], bytes]
-"""Takes the bucket of a completion record, its value, and an earlier value. Returns the value without the replies that
-the earlier one has too."""
+"""Takes the bucket of an update or response record, its value, and an earlier value. Returns the value without the
+replies that the earlier one has too."""
 
 
 class _Found(NamedTuple):
@@ -175,7 +175,7 @@ def _find_replies(copy: Copy, without_replies: WithoutReplies, earlier: _Found |
     _, bucket, key = split_storage_key(copy.key)
     reply_ids = [one for one in replies_with_values(copy.body) if earlier is None or one in earlier.reply_ids]
     document = b""
-    if is_completion_key(bucket, key) and (siblings := decode_record(copy.body).siblings):
+    if is_reply_key(bucket, key) and (siblings := decode_record(copy.body).siblings):
         value = siblings[-1].value
         compared = value if earlier is None else earlier.document
         document = compared if compared and without_replies(bucket, value, compared) != value else b""

@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.api.http.completions import without_body
-from quorate.data.tables.completion_records import without_attributes
+from quorate.api.http.response_records import without_body
+from quorate.data.tables.update_records import without_attributes
 from quorate.interface.calls.call import Reply
 from quorate.interface.calls.maintenance import Compaction, ShowCompaction, StartCompaction
 from quorate.metadata.table_names import BUCKET_PREFIX

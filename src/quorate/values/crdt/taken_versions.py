@@ -16,7 +16,7 @@ from quorate.storage.element_types import Element
 from quorate.values.crdt import seen
 from quorate.values.crdt.events import ElementEvent
 from quorate.values.crdt.sums import observed_resets_for, shard_of, without_reset_increments
-from quorate.values.crdt.takes import CompletionRecord, Take
+from quorate.values.crdt.takes import Take, TakeRecord
 from quorate.values.elements.changes import (
     CLEAR,
     EXCHANGE,
@@ -122,10 +122,10 @@ class TakeTracker:
         return Take((*ranges, *(self._counter_versions if is_unchanged else ()))), bool(read.marks) and not is_unchanged
 
 
-def completion_of(take: Take, is_vague: bool) -> CompletionRecord | None:
-    """Return the completion record for `take`, or None if there is nothing to record."""
+def take_record_of(take: Take, is_vague: bool) -> TakeRecord | None:
+    """Return the take record for `take`, or None if there is nothing to record."""
     ranges = tuple([one for one in take.ranges if one.is_handed_out])
-    return CompletionRecord(ranges, is_vague=is_vague) if ranges or is_vague else None
+    return TakeRecord(ranges, is_vague=is_vague) if ranges or is_vague else None
 
 
 def _version_of_string(string: Sibling) -> VersionRange:

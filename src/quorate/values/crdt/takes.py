@@ -2,19 +2,19 @@
 
 A record does not show which write removed a value. So if a pop or GETDEL gets no answer, it is *in doubt*: the client's
 node, or *origin node*, cannot tell whether a later holder of the lease missed the removal, and returned the same data.
-*Completion records*, which list the versions that a command took, settle the doubt:
+*Take records*, which list the versions that a command took, settle the doubt:
 
-- After a lease that may have left a take in doubt, each command that takes or edits data stores a completion record on
+- After a lease that may have left a take in doubt, each command that takes or edits data stores a take record on
   a majority of the replicas before it replies.
 - The origin node of the in-doubt take acquires the lease, completes the removal, and reads the records of a majority.
   Its *share* is the data that no other record covers. It stores a record for that share, which supersedes its earlier
   ones, and then replies.
 
-No data is returned twice, because a node that settles its take later has read the completion records of those that
+No data is returned twice, because a node that settles its take later has read the take records of those that
 settled earlier. No data is lost, because a node gives up only data that another record lists, and the last node in
 doubt reads the final records of all others.
 
-Rejected: storing completion records inside the key's record, which would then grow with the rate of pops. Also
+Rejected: storing take records inside the key's record, which would then grow with the rate of pops. Also
 rejected: reserving the data before its removal, which would double the cost of every pop, and block the data while its
 node is away.
 """
@@ -38,8 +38,8 @@ from quorate.values.elements.changes import EXCHANGE, REMOVE_SEEN, Change, Versi
 from quorate.values.elements.elements import COUNTER
 from quorate.values.requests import OriginNode
 
-COMPLETIONS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
-"""How long replicas keep a completion record, and how long lease holders keep writing them after an in-doubt take."""
+TAKE_RECORDS_KEPT_MS: Final = TAKE_IN_DOUBT_MS_MAX + 60_000
+"""How long replicas keep a take record, and how long lease holders keep writing them after an in-doubt take."""
 RANGES_MAX: Final = 4 * CHANGES_MAX
 
 
@@ -54,13 +54,13 @@ class Take(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For GETDEL, the encoded versions to remove (`values.crdt.seen`)."""
 
 
-class CompletionRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class TakeRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Records which versions one request has taken, so that no other request returns them too."""
 
     ranges: Ranges
     origin_node: OriginNode | None = None
     attempt: Count = 0
-    """One request may store several completion records. Only the one with the highest `attempt` counts."""
+    """One request may store several take records. Only the one with the highest `attempt` counts."""
     is_vague: bool = False
     """True if a command such as RENAME or SMOVE may have removed more versions than `ranges` lists."""
 
@@ -89,28 +89,25 @@ def is_known(take: Take, clock: VersionVector) -> bool:
     return all(covers(clock, one.source, one.end) for one in take.ranges)
 
 
-def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) -> list[CompletionRecord]:
-    """The latest completion record of each request, except for the request that `origin_node` identifies."""
-    latest: dict[OriginNode, CompletionRecord] = {}
+def rivals_of(origin_node: OriginNode, records: Iterable[TakeRecord]) -> list[TakeRecord]:
+    """The latest take record of each request, except for the request that `origin_node` identifies."""
+    latest: dict[OriginNode, TakeRecord] = {}
     others = []
-    for completion in completions:
-        if completion.origin_node is None:
-            others.append(completion)
-        elif (
-            completion.origin_node != origin_node
-            and completion.attempt >= latest.get(completion.origin_node, completion).attempt
-        ):
-            latest[completion.origin_node] = completion
+    for record in records:
+        if record.origin_node is None:
+            others.append(record)
+        elif record.origin_node != origin_node and record.attempt >= latest.get(record.origin_node, record).attempt:
+            latest[record.origin_node] = record
     return [*others, *latest.values()]
 
 
 def unclaimed_share_of(
-    changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
+    changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[TakeRecord]
 ) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
-    """Return the outcomes and versions of `take`, without the data that the completion records `rivals` show as
+    """Return the outcomes and versions of `take`, without the data that the take records `rivals` show as
     returned to other clients. The outcomes are None if nothing is left."""
     own = _group_by_name([one for one in take.ranges if one.is_handed_out])
-    theirs = _group_by_name([one for completion in rivals for one in completion.ranges if one.name in own])
+    theirs = _group_by_name([one for record in rivals for one in record.ranges if one.name in own])
     left = {name: _subtract_ranges(ranges, theirs.get(name, [])) for name, ranges in own.items()}
     if changes[0].action == EXCHANGE:
         value, ranges = outcomes[0], left.get(COUNTER, [])

@@ -30,7 +30,7 @@ ACROSS_BUCKETS: Final = 2
 ANY: Final = WRITTEN | ACROSS_BUCKETS
 
 _TABLE_PREFIX: Final = TOKEN_BUCKET + b"."
-_COMPLETIONS_KEY_PATTERN: Final = re.compile(rb"r[0-9a-f]{4}\{")
+_UPDATE_RECORDS_KEY_PATTERN: Final = re.compile(rb"r[0-9a-f]{4}\{")
 
 
 class Traces(msgspec.Struct, frozen=True, array_like=True):
@@ -54,14 +54,14 @@ def is_token_of(bucket: bytes, other: bytes) -> bool:
     return bucket_name(other) == TOKEN_BUCKET and bucket.startswith(_TABLE_PREFIX)
 
 
-def _holds_completions(name: KeyName) -> bool:
-    """True for the key of an item's completion records (`data.tables.completions`)."""
-    return name[0].startswith(_TABLE_PREFIX) and _COMPLETIONS_KEY_PATTERN.match(name[1]) is not None
+def _holds_update_records(name: KeyName) -> bool:
+    """True for the key of an item's update records (`data.tables.idempotency`)."""
+    return name[0].startswith(_TABLE_PREFIX) and _UPDATE_RECORDS_KEY_PATTERN.match(name[1]) is not None
 
 
 def is_single_write(name: KeyName, other: KeyName) -> bool:
     """True if a commit of only these two keys leaves no trace in `name`, because one of them just detects retries."""
-    return is_token_of(name[0], other[0]) or _holds_completions(name) or _holds_completions(other)
+    return is_token_of(name[0], other[0]) or _holds_update_records(name) or _holds_update_records(other)
 
 
 def trace_in_bucket(bucket: bytes, written: Iterable[bytes]) -> int:
@@ -85,6 +85,6 @@ def trace_left_by(pending: Pending, key: bytes) -> int:
         if len(commit_record.keys) > 1 or not is_single_write(name, other)
     ]
     trace = trace_in_bucket(bucket, others) if others else 0
-    if pending.intent is not None and pending.intent.write and not _holds_completions(name):
+    if pending.intent is not None and pending.intent.write and not _holds_update_records(name):
         trace |= WRITTEN if pending.intent.primary[0] == bucket else ANY
     return trace

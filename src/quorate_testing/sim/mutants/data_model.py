@@ -167,7 +167,7 @@ def two_coordinators_append_at_once(patches: Patches) -> None:
 
 
 @mutant(
-    "A pop or GETDEL that got no answer hands out its data without looking at the completion records of others.",
+    "A pop or GETDEL that got no answer hands out its data without looking at the take records of others.",
     ("model",),
     SimOptions(workload="mixed", features=("counter", "siblings", "reset", "race", "fault", "regions")),
     "few seeds enable all the features that it needs",

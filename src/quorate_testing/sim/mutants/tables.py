@@ -6,7 +6,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.data.indexes import Hit, IndexWalk
-from quorate.data.tables import completions, streams, writes
+from quorate.data.tables import idempotency, streams, writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.transactions.attempts import Attempts
 from quorate.net.dispatch import Dispatch
@@ -39,13 +39,13 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
 
 
 @mutant(
-    "An update leaves no completion record, so its retry at another node counts again.",
+    "An update leaves no update record, so its retry at another node counts again.",
     ("once",),
     WITHOUT_FAULTS,
     WHY_THESE_OPTIONS,
 )
 def updates_leave_no_receipts(patches: Patches) -> None:
-    patches.replace(completions, "are_needed", lambda write: False)
+    patches.replace(idempotency, "are_needed", lambda write: False)
 
 
 @mutant(
@@ -181,9 +181,9 @@ def a_feed_lists_each_key_once(patches: Patches) -> None:
     "A retried DeleteTable deletes a new table of that name.", ("once",), unseen_because="no seed repeats a deletion"
 )
 def a_retry_deletes_the_next_table(patches: Patches) -> None:
-    find = completions.table_to_delete
+    find = idempotency.table_to_delete
     patches.replace(
-        completions, "table_to_delete", lambda session, catalog, name, _: find(session, catalog, name, None)
+        idempotency, "table_to_delete", lambda session, catalog, name, _: find(session, catalog, name, None)
     )
 
 

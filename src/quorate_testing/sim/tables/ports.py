@@ -15,7 +15,7 @@ from quorate.data.database import Database
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.node.node import Node
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace

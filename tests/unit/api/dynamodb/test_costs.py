@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.data.tables import limits
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.replica.consensus.messages import Accept, Hurry
 from tests.support.clusters.small_cluster import messages_to, no_messages
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, index, item, values

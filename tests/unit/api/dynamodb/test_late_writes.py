@@ -8,7 +8,7 @@ import pytest
 
 from quorate.api.dynamodb.service import Reply
 from quorate.data.tables import limits, streams
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from tests.support.clusters.table_cluster import TABLE, Document, TableCluster, index, item, values
 from tests.unit.api.dynamodb.requests import BUCKET, call_redis, stream_options
 

@@ -9,7 +9,7 @@ from quorate.api.dynamodb.call import Call
 from quorate.api.dynamodb.retries import RetryDeduplicator
 from quorate.base import steps
 from quorate.data.session import Operation, Session
-from quorate.data.tables import completions
+from quorate.data.tables import idempotency
 from tests.support.clusters.table_cluster import TABLE, Document, TableCluster, item, values
 from tests.support.scenarios.planted_bugs import caught
 from tests.unit.api.dynamodb.requests import increment_entry
@@ -53,7 +53,7 @@ class Client:
         target = headers["X-Amz-Target"]
         body = json.dumps({"TableName": TABLE, "Key": item(pk=key), **self.update_parameters}).encode()
 
-        def run(attempt: completions.Attempt | None) -> Operation[service.Reply]:
+        def run(attempt: idempotency.Attempt | None) -> Operation[service.Reply]:
             session = Session(database)
             session.gave_up = self.gave_up
             return service.respond(Call(session, catalog, attempt=attempt), target, body)
@@ -96,8 +96,8 @@ def test_the_retries_of_each_sdk_count_once_at_any_node(sdk: str) -> None:
 
 
 @pytest.mark.parametrize("sdk", HEADERS_BY_SDK)
-def test_an_item_that_has_evicted_completion_records_accepts_first_attempts(sdk: str, monkeypatch) -> None:
-    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 200)
+def test_an_item_that_has_evicted_update_records_accepts_first_attempts(sdk: str, monkeypatch) -> None:
+    monkeypatch.setattr(idempotency, "RECORDS_BYTES_MAX", 200)
     client = Client(TableCluster(1), sdk=sdk)
     assert [client.ask(str(number), 1) for number in range(6)] == [200] * 6
     if sdk != "ruby":
@@ -146,11 +146,11 @@ def test_retrying_a_completed_write_at_another_node_changes_nothing(expression: 
 
 
 @pytest.mark.sources
-def test_a_retry_is_refused_if_its_completion_record_may_be_lost(
+def test_a_retry_is_refused_if_its_update_record_may_be_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 1_000)
-    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 300)
+    monkeypatch.setattr(idempotency, "RECORDS_BYTES_MAX", 300)
     client = Client(TableCluster(1))
     assert client.ask("overtaken", 2) == 200
     for invocation in "abcdef":
@@ -165,7 +165,7 @@ def test_a_retry_is_refused_if_its_completion_record_may_be_lost(
 def test_a_retry_at_a_busy_item_is_applied_once_if_any_nodes_refused_all_earlier_attempts(
     refusing_nodes, status, monkeypatch
 ) -> None:
-    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 0)
+    monkeypatch.setattr(idempotency, "RECORDS_BYTES_MAX", 0)
     client = Client(TableCluster())
     client.ask("earlier", 1)
     for attempt, node in enumerate(refusing_nodes, start=1):
@@ -178,8 +178,8 @@ def test_a_retry_at_a_busy_item_is_applied_once_if_any_nodes_refused_all_earlier
 def busy_client(monkeypatch: pytest.MonkeyPatch) -> Client:
     """Return a client whose item has had 20 updates, of which most are in full pages."""
     monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 0)
-    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 400)
-    monkeypatch.setattr(completions, "PAGE_BYTES", 16)
+    monkeypatch.setattr(idempotency, "RECORDS_BYTES_MAX", 400)
+    monkeypatch.setattr(idempotency, "PAGE_BYTES", 16)
     client = Client(TableCluster(1))
     for number in range(20):
         client.ask(str(number), 1)
@@ -201,7 +201,7 @@ def test_the_records_of_unexplained_retries_are_bounded(monkeypatch) -> None:
 
 
 def test_a_retry_is_not_applied_if_a_page_of_evicted_ids_is_lost(monkeypatch) -> None:
-    monkeypatch.setattr(completions, "_PAGE_TTL_MS", 1)
+    monkeypatch.setattr(idempotency, "_PAGE_TTL_MS", 1)
     client = busy_client(monkeypatch)
     assert (client.ask("0", 2), client.count()) == (500, 20)
 
@@ -215,7 +215,7 @@ def test_an_attempt_that_a_proxy_repeats_after_its_refusal_counts_once() -> None
 def test_a_retry_is_applied_if_the_same_node_refused_the_earlier_attempts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 0)
+    monkeypatch.setattr(idempotency, "RECORDS_BYTES_MAX", 0)
     client = Client(cluster := TableCluster())
     client.ask("earlier", 1)
     cluster.cut(1, 2)
@@ -259,7 +259,7 @@ def test_a_retried_write_is_applied_once_although_a_clock_is_wrong(wrong_node: i
     assert client.count() == 2
 
 
-def send_transaction(cluster: TableCluster, node: int, attempt: completions.Attempt, amount: int = 1) -> int:
+def send_transaction(cluster: TableCluster, node: int, attempt: idempotency.Attempt, amount: int = 1) -> int:
     replies = cluster.send(
         "TransactWriteItems",
         {"TransactItems": [increment_entry("a", amount)], "ClientRequestToken": "t"},
@@ -280,24 +280,24 @@ def test_a_retried_transaction_is_applied_once_although_a_clock_is_wrong(
     client = Client(cluster := TableCluster())
     cluster.ports[wrong_node].skew_ms = hours * 3_600_000
     for node, is_retry in enumerate(are_retries, start=1):
-        assert send_transaction(cluster, node, completions.Attempt("x", is_retry)) == 200
+        assert send_transaction(cluster, node, idempotency.Attempt("x", is_retry)) == 200
     assert client.count() == 1
 
 
 def test_a_transaction_token_cannot_be_reused_for_another_request_for_ten_minutes() -> None:
     client = Client(cluster := TableCluster(1))
     statuses = [
-        send_transaction(cluster, 1, completions.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]
+        send_transaction(cluster, 1, idempotency.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]
     ]
     assert (statuses, client.count()) == ([200, 200, 400], 1)
     cluster.wait(hours=0.2)
-    assert (send_transaction(cluster, 1, completions.Attempt("later", is_retry=True)), client.count()) == (200, 2)
+    assert (send_transaction(cluster, 1, idempotency.Attempt("later", is_retry=True)), client.count()) == (200, 2)
 
 
 def test_a_retried_transaction_without_a_token_is_not_applied_again() -> None:
     client = Client(cluster := TableCluster())
     for node in (1, 2, 3):  # Nodes 1 and 2 get first attempts, which both apply. Node 3 gets a retry.
-        attempt = completions.Attempt("x", is_retry=node == 3)
+        attempt = idempotency.Attempt("x", is_retry=node == 3)
         replies = cluster.send(
             "TransactWriteItems", {"TransactItems": [increment_entry("a", 1)]}, node, attempt=attempt
         )
@@ -346,7 +346,7 @@ def test_the_tests_catch_a_retried_create_table_that_reports_its_own_table_as_in
 def test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster):
     for node in 1, 2:
         created = cluster.create()
-        replies = cluster.send("DeleteTable", {"TableName": TABLE}, node, attempt=completions.Attempt("x", node == 2))
+        replies = cluster.send("DeleteTable", {"TableName": TABLE}, node, attempt=idempotency.Attempt("x", node == 2))
         cluster.until(replies.__len__)
         assert replies[0].status == 200
     assert cluster.ask("ListTables")["TableNames"] == [TABLE]

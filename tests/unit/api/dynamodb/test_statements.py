@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.metadata.users import Account, User
 from tests.support.clusters.table_cluster import TABLE, Document, Refused, TableCluster, index, item, value, values
 from tests.unit.api.dynamodb.requests import BUCKET, stream_options

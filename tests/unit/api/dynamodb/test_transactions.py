@@ -4,7 +4,7 @@ import pytest
 
 from quorate.base.keyspace import bucket_name, slot_of_name
 from quorate.base.limits import SLOTS
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.node.consistent.transactions import one_round
 from quorate.values.transactions.traces import ACROSS_BUCKETS, WRITTEN
 from tests.support.clusters.table_cluster import TABLE, Refused, TableCluster, item
@@ -131,7 +131,7 @@ def test_a_token_does_not_make_a_table_share_its_transactions(size: int, verb: s
 
 
 @pytest.mark.parametrize("needs_intents", [False, True])
-def test_a_completion_record_or_a_token_does_not_make_one_write_a_transaction(
+def test_an_update_record_or_a_token_does_not_make_one_write_a_transaction(
     needs_intents: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def is_traced() -> bool:

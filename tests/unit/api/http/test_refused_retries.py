@@ -1,8 +1,8 @@
-"""An attempt that was refused leaves no completion record that would stop its retry."""
+"""An attempt that was refused leaves no response record that would stop its retry."""
 
 import pytest
 
-from quorate.api.http.completions import Completion, CompletionRecord, UnusedRecords
+from quorate.api.http.response_records import AttemptRecorder, ResponseRecord, UnusedRecords
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.data.run_command import outcome_of
@@ -15,7 +15,7 @@ class Attempts:
         self.cluster, self.unused = TableCluster(), UnusedRecords()
 
     def at(self, node):
-        return CompletionRecord(*self.cluster.parts(node), b"digest", f"attempt {node}", self.unused)
+        return AttemptRecorder(*self.cluster.parts(node), b"digest", f"attempt {node}", self.unused)
 
     def finish(self, operation):
         results = []
@@ -52,4 +52,4 @@ def test_an_attempt_whose_record_is_in_doubt_deletes_only_its_own(monkeypatch, h
         assert attempts.finish(attempts.at(3).create()) is None
     attempts.lose_next_reply(monkeypatch)
     assert attempts.finish(attempts.at(1).create()).kind == "unavailable"
-    assert attempts.finish(attempts.at(2).create()) == (Completion() if has_other_attempt_begun else None)
+    assert attempts.finish(attempts.at(2).create()) == (ResponseRecord() if has_other_attempt_begun else None)

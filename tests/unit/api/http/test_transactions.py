@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.http.completions import KEPT_MS
+from quorate.api.http.response_records import KEPT_MS
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from tests.support.protocols.http_session import KEY, Session, run
 from tests.support.protocols.user_examples import basic_auth_header, user

@@ -333,7 +333,7 @@ class Incarnations(Component):
         self._stored_at_start.age_ms = -1
         self._rings.forget()
         try:
-            self._storage.completions.assume_records_lost()
+            self._storage.take_records.assume_records_lost()
             if self._ports.options.anti_entropy_interval_ms > 0:
                 self._bootstrap.begin()
         except StorageError as error:

@@ -20,7 +20,7 @@ from quorate.dynamo.versions.record import TOMBSTONE, Actor, Elements, Record, S
 from quorate.interface.calls.reports import LocateKey
 from quorate.interface.reports.documents import CollectionCopy, KeyCopy, SiblingCopy, WhereDocument
 from quorate.interface.reports.key_copies import NO_ANSWER, compare_copies
-from quorate.metadata.table_names import is_completion_key
+from quorate.metadata.table_names import is_reply_key
 from quorate.net.messages import Status
 from quorate.net.waits import together
 from quorate.node.common.component import Component, Reply, run_command
@@ -179,7 +179,7 @@ class KeyInspection(Component):
             expiry_ms=sibling.expiry_ms,
             content_type=sibling.content_type,
             value_bytes=len(sibling.value),
-            preview=_preview(sibling.value) if is_live and not is_completion_key(self._bucket, self._key) else None,
+            preview=_preview(sibling.value) if is_live and not is_reply_key(self._bucket, self._key) else None,
         )
 
     def _actor_name(self, actor: Actor) -> str:

@@ -25,7 +25,6 @@ from quorate.dynamo.write_flags import FLAG_MAJORITY
 from quorate.metadata.placement.regions import format_region
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, together
-from quorate.node.available.leases.completions import Completions
 from quorate.node.available.leases.quorum_lease import (
     ASK_AGAIN_MS,
     LEASE_LOST_FAILURE,
@@ -36,11 +35,12 @@ from quorate.node.available.leases.quorum_lease import (
     first_region_replicas,
     no_majority_failure,
 )
+from quorate.node.available.leases.take_records import TakeRecords
 from quorate.node.common.regions.messages import FarWrite
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.replica.lease_table import HOLD_MS, TAKE
 from quorate.storage.commit_queue import no_waiter
-from quorate.values.crdt.takes import CompletionRecord
+from quorate.values.crdt.takes import TakeRecord
 from quorate.values.leased_writes import may_read_and_reset
 from quorate.values.requests import PutRequest
 
@@ -69,7 +69,7 @@ class FirstRegionSession:
         self._node = region.grantor.node
         self._key = key
         self._ends_ms = 0.0
-        self.completions: list[CompletionRecord] = []
+        self.take_records: list[TakeRecord] = []
         """The data that this session's writes have removed (`values.crdt.takes`), to be stored in the first region."""
         self.is_in_doubt = False
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
@@ -106,7 +106,7 @@ class FirstRegionSession:
         lease = self.lease
         self._stop_using()
         self._ends_ms = self._node.ports.clock.monotonic_ms() + timeout_ms
-        is_stored = await self._write_back() and await self._store_completions()
+        is_stored = await self._write_back() and await self._store_take_records()
         if not (is_stored and lease.is_held and lease.overlaps_current_ring()):
             lease.release()
             return False
@@ -130,9 +130,9 @@ class FirstRegionSession:
         if self._first_region.sessions.get(self._key) is self:
             del self._first_region.sessions[self._key]
 
-    async def _store_completions(self) -> bool:
-        sides, records = first_region_replicas(self._placement()), self.completions
-        return not records or await self._first_region.completions.store(self._key, records, sides, self._left_ms())
+    async def _store_take_records(self) -> bool:
+        sides, records = first_region_replicas(self._placement()), self.take_records
+        return not records or await self._first_region.take_records.store(self._key, records, sides, self._left_ms())
 
     async def _read_majority(self, side: tuple[int, ...]) -> bytes | None:
         """Merge this node's record with those of a majority of the replica set `side`. None if too few answer."""
@@ -204,9 +204,9 @@ class FirstRegionSession:
 class FirstRegion:
     """Runs the commands that need a lease in the first region. Commands that wait for the same key share one lease."""
 
-    def __init__(self, grantor: Grantor, completions: Completions) -> None:
+    def __init__(self, grantor: Grantor, take_records: TakeRecords) -> None:
         self.grantor = grantor
-        self.completions = completions
+        self.take_records = take_records
         self.sessions: dict[bytes, FirstRegionSession] = {}
         """The sessions in use, by storage key."""
         self._node = grantor.node

@@ -2,7 +2,7 @@
 
 Before the write, it sends the data in a *prepare* to the client's node, the *origin node*
 (`node.available.leases.origin_nodes`). Afterwards, if an earlier take's outcome is unknown, it lists the data in a
-*completion record* (`values.crdt.takes`).
+*take record* (`values.crdt.takes`).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -21,8 +21,8 @@ from quorate.node.available.leases.messages import TakePrepare
 from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, QuorumLease, region_replicas, take_replicas
 from quorate.node.available.leases.service import Leases
 from quorate.node.common.writes.key_queues import WaitingRequest
-from quorate.values.crdt.taken_versions import TakeTracker, completion_of
-from quorate.values.crdt.takes import CompletionRecord, Take
+from quorate.values.crdt.taken_versions import TakeTracker, take_record_of
+from quorate.values.crdt.takes import Take, TakeRecord
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import EXCHANGE, guards_whole_key
 from quorate.values.leased_writes import is_part_of_move, takes_data
@@ -43,7 +43,7 @@ _PlannedTake = tuple[tuple[Outcome, ...], Take]
 
 
 class Handover:
-    """Sends the prepares before one write, and stores the completion records after it."""
+    """Sends the prepares before one write, and stores the take records after it."""
 
     def __init__(self, leases: Leases, key: bytes, lease: QuorumLease | None) -> None:
         """`lease` is None if the write serves only moves such as RENAME, because `move_locks` holds their leases."""
@@ -72,7 +72,7 @@ class Handover:
     ) -> None:
         """Start tracking which versions of `record` the requests remove. Call this before applying them to `write`."""
         self._has_dropped_request = self.prepares.covers_dropped_request(requests)
-        if any(one.request.origin_node is not None or any(self._completions_needed(one)) for one in requests):
+        if any(one.request.origin_node is not None or any(self._take_records_needed(one)) for one in requests):
             self._take_tracker = TakeTracker(
                 write.event, record, incremental.spans if incremental and write.precomputed else None
             )
@@ -88,7 +88,7 @@ class Handover:
         return is_allowed
 
     async def end(self, requests: list[WaitingRequest], timeout_ms: int) -> None:
-        """Store any required completion records after the write. If that fails, those requests end as unknown."""
+        """Store any required take records after the write. If that fails, those requests end as unknown."""
         self._record_takes(requests)
         node, is_in_doubt = self._leases.node, self.prepares.has_undelivered_data(requests)
         if self._lease is not None:
@@ -96,19 +96,19 @@ class Handover:
         if self._first_region_session is not None:
             self._first_region_session.is_in_doubt |= is_in_doubt
         placement = node.view.placement_of(self._key)
-        sides, due = list(region_replicas(placement)), dict[WaitingRequest, CompletionRecord]()
+        sides, due = list(region_replicas(placement)), dict[WaitingRequest, TakeRecord]()
         for one in requests:
-            here, first = self._completions_needed(one)
-            completion = self._completion_record(one) if here or first else None
-            if completion is None:
+            here, first = self._take_records_needed(one)
+            take_record = self._take_record(one) if here or first else None
+            if take_record is None:
                 continue
             if first and self._first_region_session is not None:
-                self._first_region_session.completions.append(completion)
+                self._first_region_session.take_records.append(take_record)
             elif first:
                 here, sides = True, take_replicas(placement)
             if here:
-                due[one] = completion
-        if due and not await self._leases.completions.store(self._key, list(due.values()), sides, timeout_ms):
+                due[one] = take_record
+        if due and not await self._leases.take_records.store(self._key, list(due.values()), sides, timeout_ms):
             for one in due:
                 one.outcome = LEASE_LOST_FAILURE
 
@@ -121,27 +121,27 @@ class Handover:
                 is_vague = is_vague or (one.request.batch is not None and guards_whole_key(one.request.changes[0]))
                 self._vague_requests += [one] * is_vague
 
-    def _completion_record(self, one: WaitingRequest) -> CompletionRecord | None:
-        completion = (
-            completion_of(self._takes_by_request[one], one in self._vague_requests)
+    def _take_record(self, one: WaitingRequest) -> TakeRecord | None:
+        take_record = (
+            take_record_of(self._takes_by_request[one], one in self._vague_requests)
             if one in self._takes_by_request
             else None
         )
-        return None if completion is None else replace(completion, origin_node=one.request.origin_node)
+        return None if take_record is None else replace(take_record, origin_node=one.request.origin_node)
 
-    def _completions_needed(self, one: WaitingRequest) -> tuple[bool, bool]:
-        """Return two flags: whether the request needs a completion record in this region, and whether it needs one in
+    def _take_records_needed(self, one: WaitingRequest) -> tuple[bool, bool]:
+        """Return two flags: whether the request needs a take record in this region, and whether it needs one in
         the key's first region."""
         leases, changes = self._leases, one.request.changes
         is_move = is_part_of_move(changes)
-        if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores the completion record itself.
+        if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores the take record itself.
             return False, False
-        has_lease = self._lease is not None and self._lease.is_held and self._lease.needs_completions
-        here = self._has_dropped_request or (leases.locks.needs_completions(self._key) if is_move else has_lease)
+        has_lease = self._lease is not None and self._lease.is_held and self._lease.needs_take_records
+        here = self._has_dropped_request or (leases.locks.needs_take_records(self._key) if is_move else has_lease)
         is_exclusive = is_move or takes_data(changes) or one.has_first_region_lease
         if not is_exclusive or not leases.node.view.placement_of(self._key).first_sides:
             return here, False
-        return here, self._first_region_session is None or self._first_region_session.lease.needs_completions
+        return here, self._first_region_session is None or self._first_region_session.lease.needs_take_records
 
 
 class Prepares:

@@ -1,7 +1,7 @@
 """Resolves a pop or GETDEL that failed after its coordinator had reported the data to remove (the *prepare*).
 
 The client's node, or *origin node*, locks the key (`node.available.leases.move_locks`) and removes that data. It then
-reads from the *completion records* what other clients have received, and returns the rest of the data to its own client
+reads from the *take records* what other clients have received, and returns the rest of the data to its own client
 (`values.crdt.takes`). Every step is idempotent.
 """
 
@@ -18,16 +18,16 @@ from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.interface.store import TAKEN_BY_ANOTHER
 from quorate.net.waits import Wait, pause
-from quorate.node.available.leases.completions import Completions, CompletionsLost
 from quorate.node.available.leases.quorum_lease import ReplicaSets, take_replicas
+from quorate.node.available.leases.take_records import TakeRecords, TakeRecordsLost
 from quorate.node.common.context import NodeContext
-from quorate.values.crdt.takes import CompletionRecord, Take, is_known, removal_of, rivals_of, unclaimed_share_of
+from quorate.values.crdt.takes import Take, TakeRecord, is_known, removal_of, rivals_of, unclaimed_share_of
 from quorate.values.elements.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change
 from quorate.values.requests import OriginNode, PutRequest
 
 _RETRY_PAUSE_MS: Final = 20
 _RETRY_PAUSE_MAX_MS: Final = 500
-_COMPLETION_TIMEOUT_MS: Final = 500
+_TAKE_RECORD_TIMEOUT_MS: Final = 500
 _TWO_PLANS_VERSIONS: Final = 6
 """Two membership changes take at least this many ring versions. If the ring has advanced that far, this node may have
 missed one of the key's replica sets."""
@@ -68,11 +68,11 @@ class _OutcomeUndecidable(Exception):
 class InDoubtTake:
     """Finds the outcome of one pop or GETDEL that failed after its prepare. It runs on the client's node."""
 
-    def __init__(self, node: NodeContext, completions: Completions, attempt: TakeAttempt) -> None:
+    def __init__(self, node: NodeContext, take_records: TakeRecords, attempt: TakeAttempt) -> None:
         request, prepared = attempt.request, attempt.prepared
         assert request.origin_node is not None and prepared is not None
         self._node = node
-        self._completions = completions
+        self._take_records = take_records
         self._attempt = attempt
         self._request = request
         self._origin: OriginNode = request.origin_node
@@ -82,7 +82,7 @@ class InDoubtTake:
         partition = node.place(node.view.bucket(request.bucket), request.bucket, request.key)[0]
         self._key = storage_key(partition, request.bucket, request.key)
         self._replica_sets = dict.fromkeys(prepared.sides)
-        """Every replica set that may have received completion records since the request began."""
+        """Every replica set that may have received take records since the request began."""
 
     async def resolve(self) -> PutResult | Failure | None:
         """Return the reply for the client, or None if the outcome stays unknown."""
@@ -95,7 +95,7 @@ class InDoubtTake:
             try:
                 lock = await self._write_changes((Change(LOCK_SOURCE, b"", token),))
                 result = await self._complete_removal(attempt) if isinstance(lock, PutResult) else None
-            except _OutcomeUndecidable, CompletionsLost:
+            except _OutcomeUndecidable, TakeRecordsLost:
                 await self._release_lock(token)
                 return None
             if await self._release_lock(token) and result is not None:
@@ -109,11 +109,11 @@ class InDoubtTake:
         """
         if self._is_abandoned() or (self._removal and not await self._remove_prepared_data()):
             return None
-        completions, placement = self._completions, self._node.view.placement_of(self._key)
+        take_records, placement = self._take_records, self._node.view.placement_of(self._key)
         sides = take_replicas(placement)
         self._replica_sets.update(dict.fromkeys(sides))
         names = [change.name for change in self._removal]
-        found = await completions.read(
+        found = await take_records.read(
             self._key, names, self._attempt.since_ms, list(self._replica_sets), self._possible_replicas()
         )
         if found is None:
@@ -122,8 +122,8 @@ class InDoubtTake:
         outcomes, ranges = unclaimed_share_of(self._request.changes, self._outcomes, self._take, rivals)
         if ranges and any(one.is_vague for one in rivals):
             raise _OutcomeUndecidable
-        if not await completions.store(
-            self._key, [CompletionRecord(ranges, self._origin, attempt)], sides, _COMPLETION_TIMEOUT_MS
+        if not await take_records.store(
+            self._key, [TakeRecord(ranges, self._origin, attempt)], sides, _TAKE_RECORD_TIMEOUT_MS
         ):
             return None
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
@@ -134,7 +134,7 @@ class InDoubtTake:
         return self._request.changes[0].action == EXCHANGE and self._attempt.has_left()
 
     def _possible_replicas(self) -> tuple[int, ...]:
-        """Return the nodes that may hold completion records under a ring that this node missed: all members since the
+        """Return the nodes that may hold take records under a ring that this node missed: all members since the
         request began. Empty if it cannot have missed a change of replicas."""
         before, now = self._attempt.ring, self._node.view.ring
         if now.version < before.version + _TWO_PLANS_VERSIONS:

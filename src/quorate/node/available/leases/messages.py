@@ -1,6 +1,6 @@
 """Messages for leases, and for *takes*: pops and GETDELs, which must return their data to exactly one client.
 
-The *origin node* is the client's node. A *completion record* lists the data that a command took (`values.crdt.takes`).
+The *origin node* is the client's node. A *take record* lists the data that a command took (`values.crdt.takes`).
 """
 
 from typing import Annotated
@@ -10,7 +10,7 @@ from msgspec import Meta
 from quorate.base.limits import (
     CHANGES_MAX,
     CHANGES_WAITING_MAX,
-    COMPLETION_RANGES_MAX,
+    TAKEN_RANGES_MAX,
 )
 from quorate.base.ranges import (
     Count,
@@ -21,7 +21,7 @@ from quorate.base.ranges import (
 from quorate.dynamo.requests import Outcomes
 from quorate.net.messages import PeerMessage, PeerReply, PeerRequest
 from quorate.storage.element_types import ElementName
-from quorate.values.crdt.takes import CompletionRecord, Take
+from quorate.values.crdt.takes import Take, TakeRecord
 from quorate.values.requests import OriginNode
 
 
@@ -62,7 +62,7 @@ class LeaseReply(PeerReply, frozen=True, tag=222):
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """An HLC time that is later than the writes of all earlier holders of the lease."""
     digest: Hash = 0
-    needs_completions: bool = False
+    needs_take_records: bool = False
     """True if an earlier pop or GETDEL may have an unknown outcome, so the lease holder must record what it removes."""
 
 
@@ -87,33 +87,33 @@ class TakePrepare(PeerMessage, frozen=True, tag=228):
     replies = (TakePrepareReply,)
 
 
-CompletionRecords = Annotated[list[CompletionRecord], Meta(max_length=COMPLETION_RANGES_MAX)]
+TakeRecordList = Annotated[list[TakeRecord], Meta(max_length=TAKEN_RANGES_MAX)]
 
 
-class CompletionsReply(PeerReply, frozen=True, tag=232):
-    """A replica's completion records. The status `NOT_READY` means that it may have lost some."""
+class TakeRecordsReply(PeerReply, frozen=True, tag=232):
+    """A replica's take records. The status `NOT_READY` means that it may have lost some."""
 
-    completions: CompletionRecords = []
+    take_records: TakeRecordList = []
 
 
-class CompletionsAsk(PeerMessage, frozen=True, tag=231):
-    """Asks a replica for the completion records about `names` that it received in the last `age_ms`."""
+class TakeRecordsAsk(PeerMessage, frozen=True, tag=231):
+    """Asks a replica for the take records about `names` that it received in the last `age_ms`."""
 
     id: Count
     key: StorageKey
     names: Annotated[list[ElementName], Meta(max_length=CHANGES_MAX)]
     age_ms: Count
 
-    replies = (CompletionsReply,)
+    replies = (TakeRecordsReply,)
     checks_key = True
 
 
-class CompletionsWrite(PeerMessage, frozen=True, tag=230):
-    """Asks a replica to store these completion records (`values.crdt.takes`)."""
+class TakeRecordsWrite(PeerMessage, frozen=True, tag=230):
+    """Asks a replica to store these take records (`values.crdt.takes`)."""
 
     id: Count
     key: StorageKey
-    completions: CompletionRecords
+    take_records: TakeRecordList
 
-    replies = (CompletionsReply,)
+    replies = (TakeRecordsReply,)
     checks_key = True

@@ -224,11 +224,11 @@ class MoveLocks:
 
         return on_result
 
-    def needs_completions(self, key: bytes) -> bool:
+    def needs_take_records(self, key: bytes) -> bool:
         """True if a move must store a record of what it removes, so that no other client also receives that data
         (`values.crdt.takes`). Also true if the key has no lock."""
         lock = self._locks.get(key)
-        return lock is None or not lock.lease.is_held or lock.lease.needs_completions
+        return lock is None or not lock.lease.is_held or lock.lease.needs_take_records
 
     def has_unexpired_lock(self) -> bool:
         newest = next(reversed(self._locks.values()), None)

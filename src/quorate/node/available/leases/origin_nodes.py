@@ -25,9 +25,9 @@ from quorate.base.failure import Code, Failure
 from quorate.base.steps import Wait, run
 from quorate.dynamo.requests import Outcome, PutReply, PutResult
 from quorate.net.waits import pause
-from quorate.node.available.leases.completions import Completions
 from quorate.node.available.leases.in_doubt import HasClientLeft, InDoubtTake, PreparedTake, TakeAttempt
 from quorate.node.available.leases.messages import TakePrepare, TakePrepareReply
+from quorate.node.available.leases.take_records import TakeRecords
 from quorate.node.common.context import NodeContext
 from quorate.values.elements.changes import EXCHANGE, Change
 from quorate.values.elements.elements import decode_score
@@ -47,9 +47,9 @@ log = logging.getLogger(__name__)
 class PendingTakes:
     """This node's role as an origin node: it tracks its clients' pops and GETDELs, and answers their prepares."""
 
-    def __init__(self, node: NodeContext, completions: Completions) -> None:
+    def __init__(self, node: NodeContext, take_records: TakeRecords) -> None:
         self._node = node
-        self._completions = completions
+        self._take_records = take_records
         self._last_attempt_number = 0
         self._attempts: dict[OriginNode, TakeAttempt] = {}
         """The attempts in flight. Each has its own id, so a prepare for an earlier attempt is refused."""
@@ -114,7 +114,7 @@ class PendingTakes:
             await pause(node.ports, _RETRY_PAUSE_MS)
             return await Wait[PutResult | Failure](partial(node.route_put, asked, limit=limit))
         node.ports.count("takes_in_doubt")
-        result = await InDoubtTake(node, self._completions, attempt).resolve()
+        result = await InDoubtTake(node, self._take_records, attempt).resolve()
         if result is None:
             log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", asked.key[:128])
             result = _UNRESOLVED_FAILURE

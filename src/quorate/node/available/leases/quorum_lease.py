@@ -156,9 +156,9 @@ class Grantor:
             return LeaseReply(number, _NOT_READY, time, 0, True)
         # An unsynced record must not spare the holder its read, since a reply may rest on that record alone.
         status = _NOT_READY if awaits_sync(node.parts, key) else _OK
-        return LeaseReply(number, status, time, digest, self._needs_completions(asked, now_ms))
+        return LeaseReply(number, status, time, digest, self._needs_take_records(asked, now_ms))
 
-    def _needs_completions(self, granted: Grant, now_ms: float) -> bool:
+    def _needs_take_records(self, granted: Grant, now_ms: float) -> bool:
         """True if the outcome of an earlier pop or GETDEL may be unknown. A new or restored replica has no record of
         earlier leases, so it answers True.
         """
@@ -167,7 +167,7 @@ class Grantor:
         if self._seen_moved_version != node.view.moved_version:
             self._seen_moved_version = node.view.moved_version
             self._lease_table.suspect_all(now_ms)
-        return self._lease_table.needs_completions(granted, now_ms)
+        return self._lease_table.needs_take_records(granted, now_ms)
 
     def digest_of(self, key: bytes) -> int:
         """The digest of this node's record, or `NO_PREVIOUS` if that record cannot count towards a read quorum."""
@@ -216,7 +216,7 @@ class QuorumLease:
         self.is_held = False
         self.refusal: Failure | None = None
         """The reason why the replicas did not grant the lease. None if no majority of them is reachable."""
-        self.needs_completions = False
+        self.needs_take_records = False
         """True if an earlier holder's pop or GETDEL may have an unknown outcome (`values.crdt.takes`)."""
         self.is_in_doubt = False
         """True while a pop or GETDEL under this lease may have removed data that its client has not received."""
@@ -347,7 +347,7 @@ class QuorumLease:
         if status in (_OK, _NOT_READY):
             self._granted_digests[member] = reply.digest if status == _OK else NO_PREVIOUS
             if not self.is_held:
-                self.needs_completions |= reply.needs_completions
+                self.needs_take_records |= reply.needs_take_records
                 node.storage.hybrid_clock.observe(reply.time, node.ports.clock.wall_ms())
         elif status != _REFUSED:
             self._refusing_members.append(member)
@@ -467,7 +467,7 @@ class QuorumLease:
         A second request is needed if the previous lease expired: its holder may have written after this node's first
         request.
         """
-        return self._request_time if self.is_held and (self._must_exceed_time or not self.needs_completions) else 0
+        return self._request_time if self.is_held and (self._must_exceed_time or not self.needs_take_records) else 0
 
     def allows(self, time: int, is_conditional: bool = False) -> bool:
         """True if the lease covers a write with this HLC time. If not, the lease must be acquired again."""

@@ -13,7 +13,7 @@ one of these steps first. After the step, the next attempt begins.
   read if the coordinator has been writing the key continuously. Assignments and DEL skip it if the coordinator is the
   key's first replica. Replicas then report any missed writes, and a *second round* corrects the write
   (`values.crdt.missed_writes`).
-- *Senders*: a forwarded request that has waited needs word that its client still does (`parts.waiting_clients`).
+- *Senders*: a forwarded request that has waited needs word that its client still does (`peers.waiting_clients`).
 - *Open puts*: a write that meets a racing put waits for it to end (`node.available.merging.open_puts`).
 - *Pages*: a very large write, or a pass over a large collection, is computed in steps.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data

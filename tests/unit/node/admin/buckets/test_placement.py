@@ -11,7 +11,7 @@ from quorate.base.ports import Space
 from quorate.client.policy.housekeeping import placement_of_buckets
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import ring_of_reply
-from quorate.data.tables.completions import Attempt
+from quorate.data.tables.idempotency import Attempt
 from quorate.data.tables.table import bucket_of
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.pins import NAMED_PINS
@@ -168,7 +168,7 @@ HIGH_THROUGHPUT = {
 @pytest.mark.parametrize(
     ("more", "together"), [(STREAM_OPTIONS, True), (STREAM_OPTIONS | HIGH_THROUGHPUT, False), ({}, False)]
 )
-def test_a_table_item_has_the_same_replicas_as_its_completion_records(more: dict[str, Any], together: bool) -> None:
+def test_a_table_item_has_the_same_replicas_as_its_update_records(more: dict[str, Any], together: bool) -> None:
     cluster = TableCluster(5)
     cluster.create(**more)
     for number in range(8):

@@ -11,11 +11,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, ReadReply, Write
 from quorate.dynamo.versions.record import decode_record
-from quorate.node.available.leases.messages import CompletionsWrite, LeaseReply, TakePrepareReply
+from quorate.node.available.leases.messages import LeaseReply, TakePrepareReply, TakeRecordsWrite
 from quorate.node.common.regions.messages import FarWrite
-from quorate.replica import completion_store
+from quorate.replica import take_record_store
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS
+from quorate.values.crdt.takes import TAKE_RECORDS_KEPT_MS
 from quorate.values.elements.changes import REMOVE_SEEN
 from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.requests import ForwardPut
@@ -152,7 +152,7 @@ def test_getdel_keeps_a_value_written_after_its_read() -> None:
 
 
 @pytest.mark.parametrize(("meanwhile", "wanted"), [("PING", b"job"), ("SPOP @", None)])
-def test_the_completion_records_of_pops_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
+def test_the_take_records_of_pops_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "SPOP @")
@@ -166,9 +166,9 @@ def test_the_completion_records_of_pops_survive_restarts(meanwhile: str, wanted:
 
 
 @pytest.mark.sources
-def test_the_tests_catch_a_pop_that_ignores_completion_records() -> None:
+def test_the_tests_catch_a_pop_that_ignores_take_records() -> None:
     with caught("a-take-in-doubt-ignores-receipts"):
-        test_the_completion_records_of_pops_survive_restarts("SPOP @", None)
+        test_the_take_records_of_pops_survive_restarts("SPOP @", None)
 
 
 @pytest.mark.extended
@@ -214,10 +214,10 @@ def test_a_pop_without_a_majority_stops_waiting_and_returns_its_data_in_the_erro
 
 
 @pytest.mark.sources
-def test_a_pop_returns_no_duplicate_after_replicas_have_dropped_completion_records(
+def test_a_pop_returns_no_duplicate_after_replicas_have_dropped_take_records(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(completion_store, "COMPLETION_RANGES_MAX", 4)
+    monkeypatch.setattr(take_record_store, "TAKEN_RANGES_MAX", 4)
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "GETDEL @")
@@ -227,24 +227,24 @@ def test_a_pop_returns_no_duplicate_after_replicas_have_dropped_completion_recor
 
 
 @pytest.mark.slow
-def test_completion_records_are_written_only_for_a_while_after_a_pop_with_an_unknown_outcome() -> None:
+def test_take_records_are_written_only_for_a_while_after_a_pop_with_an_unknown_outcome() -> None:
     cluster = tagged_cluster()
 
-    def leaves_completion_records() -> bool:
+    def leaves_take_records() -> bool:
         cluster.sent.clear()
         cluster.call(cluster.second, on_key("SADD @ a b; SPOP @; SREM @ a b; SET @ v; APPEND @ w; GETDEL @"))
-        return any(isinstance(message, CompletionsWrite) for _, _, message in cluster.sent)
+        return any(isinstance(message, TakeRecordsWrite) for _, _, message in cluster.sent)
 
     def stored() -> int:
         return sum(len(list(one.scan(Space.META, b"receipts ", b"receipts!"))) for one in cluster.engines.values())
 
-    assert not leaves_completion_records()
+    assert not leaves_take_records()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "GETDEL @")
     cluster.heal()
-    assert reply_of(cluster, client) == b"job" and leaves_completion_records() and stored()
-    cluster.world.run(COMPLETIONS_KEPT_MS + 2_000)
-    assert not leaves_completion_records() and not stored()
+    assert reply_of(cluster, client) == b"job" and leaves_take_records() and stored()
+    cluster.world.run(TAKE_RECORDS_KEPT_MS + 2_000)
+    assert not leaves_take_records() and not stored()
 
 
 def test_a_popped_value_is_not_lost_when_a_reply_between_nodes_is_lost() -> None:
@@ -424,7 +424,7 @@ def test_each_increment_is_reset_once_through_random_faults(layout: Callable[...
 
 @pytest.mark.slow
 @pytest.mark.sources
-def test_the_random_faults_catch_a_missing_completion_record() -> None:
+def test_the_random_faults_catch_a_missing_take_record() -> None:
     with planted("a-take-in-doubt-ignores-receipts"), pytest.raises(AssertionError, match="Counter"):
         for seed in range(40):  # The search ends at the first seed that shows the bug.
             assert_each_job_once(tagged_cluster(), seed)

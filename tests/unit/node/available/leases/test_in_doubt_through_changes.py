@@ -8,7 +8,7 @@ import pytest
 
 from quorate.interface.membership import Join, Leave, MembershipChange, Region, Replace
 from quorate.interface.store import Admin
-from quorate.node.available.leases.messages import CompletionsAsk, CompletionsWrite, TakePrepareReply
+from quorate.node.available.leases.messages import TakePrepareReply, TakeRecordsAsk, TakeRecordsWrite
 from tests.support.clusters.redis_cluster import RedisCluster, drop, on_key, reply_of, send, tagged_cluster
 from tests.support.protocols.resp_session import Session
 from tests.support.scenarios.pop_faults import popped_values_in_error, start_pop_in_doubt
@@ -114,12 +114,12 @@ def test_an_unanswered_pop_learns_its_outcome_although_the_keys_replicas_have_ch
     join_nodes(cluster, 5, 6, 7)
     assert 5 in current_replicas(cluster)
     witness = next(one for one in current_replicas(cluster) if one != 5)
-    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target not in (5, witness))
+    end = drop(cluster, lambda _, target, message: isinstance(message, TakeRecordsWrite) and target not in (5, witness))
     assert cluster.call(witness, on_key("GETDEL @")) == b"job"
     end()
     remove_member(cluster, 5)
     assert current_replicas(cluster) == before
-    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsAsk) and target == witness)
+    end = drop(cluster, lambda _, target, message: isinstance(message, TakeRecordsAsk) and target == witness)
     cluster.heal()
     cluster.world.run(5_000)
     end()
@@ -139,7 +139,7 @@ def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_to
     snapshot = dict(cluster.engines[restored].data)
     cluster.cut(restored, third)
     restart_nodes(cluster, restored)
-    end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target == third)
+    end = drop(cluster, lambda _, target, message: isinstance(message, TakeRecordsWrite) and target == third)
     assert cluster.call(witness, on_key("GETDEL @")) == b"job"
     end()
     cluster.kill(restored)

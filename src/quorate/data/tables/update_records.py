@@ -1,4 +1,4 @@
-"""The stored form of an item's completion records (`completions`), and how their replies are erased.
+"""The stored form of an item's update records (`idempotency`), and how their replies are erased.
 
 A reply may have the item's attributes, so each delete of the item erases it. The request's id stays, and a late retry
 still does not run twice.
@@ -15,11 +15,11 @@ from quorate.data.tables.storage import encode, put_request
 from quorate.dynamo.requests import GetResult
 from quorate.values.requests import PutRequest
 
-COMPLETION_TTL_MS: Final = 24 * 3_600_000
+RECORD_TTL_MS: Final = 24 * 3_600_000
 NO_REPLY: Final = msgspec.Raw(b"null")
 
 
-class Completion(msgspec.Struct, array_like=True, gc=False):
+class UpdateRecord(msgspec.Struct, array_like=True, gc=False):
     """Records that one request has updated an item, with the reply to send to its retries."""
 
     request_id: str
@@ -43,33 +43,33 @@ class Page(msgspec.Struct, array_like=True, frozen=True):
         return xxh3_128_hexdigest(encode(self))
 
 
-class Completions(msgspec.Struct, omit_defaults=True):
-    """The completion records of one item."""
+class UpdateRecords(msgspec.Struct, omit_defaults=True):
+    """The update records of one item."""
 
     lost_ms: int = 0
     """The time of the newest record that was evicted for lack of room."""
-    kept: list[Completion] = []
-    """The completion records, oldest first."""
+    kept: list[UpdateRecord] = []
+    """The update records, oldest first."""
     evicted: Page | None = None
     """Nodes before 0.17.0 drop this field, and the chain then begins anew."""
 
 
-COMPLETIONS_DECODER: Final = msgspec.json.Decoder(Completions)
+UPDATE_RECORDS_DECODER: Final = msgspec.json.Decoder(UpdateRecords)
 
 
-def completions_key(item_key: Key) -> Key:
+def update_records_key(item_key: Key) -> Key:
     return item_key[0], b"r" + item_key[1][1:]
 
 
-def put_completions(key: Key, completions: Completions, now_ms: int) -> PutRequest:
-    return replace(put_request(key, completions, COMPLETION_TTL_MS), expiry_ms=now_ms + COMPLETION_TTL_MS)
+def put_update_records(key: Key, records: UpdateRecords, now_ms: int) -> PutRequest:
+    return replace(put_request(key, records, RECORD_TTL_MS), expiry_ms=now_ms + RECORD_TTL_MS)
 
 
 def erasing_puts(key: Key, found: GetResult, now_ms: int) -> list[PutRequest]:
     """Return the put that erases the attributes in `found`, the value of `key`, or no put if it has none."""
     stored = found.siblings[-1].value if found.found and found.siblings else b""
     erased = without_attributes(stored, stored)
-    return [] if erased == stored else [put_completions(key, COMPLETIONS_DECODER.decode(erased), now_ms)]
+    return [] if erased == stored else [put_update_records(key, UPDATE_RECORDS_DECODER.decode(erased), now_ms)]
 
 
 def without_attributes(stored: bytes, earlier: bytes) -> bytes:
@@ -77,12 +77,12 @@ def without_attributes(stored: bytes, earlier: bytes) -> bytes:
     if not _has_attributes(stored):
         return stored
     try:
-        completions, old = COMPLETIONS_DECODER.decode(stored), COMPLETIONS_DECODER.decode(earlier)
+        records, old = UPDATE_RECORDS_DECODER.decode(stored), UPDATE_RECORDS_DECODER.decode(earlier)
     except ValueError, RecursionError:
         return stored  # An imported value that is no list of records must not prevent a delete.
     erased = {(one.request_id, one.at_ms) for one in old.kept if _has_attributes(bytes(one.reply))}
-    kept = [replace(one, reply=NO_REPLY) if (one.request_id, one.at_ms) in erased else one for one in completions.kept]
-    return stored if kept == completions.kept else encode(replace(completions, kept=kept))
+    kept = [replace(one, reply=NO_REPLY) if (one.request_id, one.at_ms) in erased else one for one in records.kept]
+    return stored if kept == records.kept else encode(replace(records, kept=kept))
 
 
 def _has_attributes(text: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Stores a *completion record* for each request with an operation id, so that every node recognises its retries.
+"""Stores a *response record* for each request with an operation id, so that every node recognises its retries.
 
 A record is a key of `TOKEN_BUCKET`, which has `conflicts=none`. An attempt creates it before it writes, so only one
 attempt runs. Afterwards it adds its response, or deletes the record if it has written nothing. A record without a
@@ -26,7 +26,7 @@ from quorate.data.session import Failed, Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.storage import decoded, load, put_request
-from quorate.metadata.table_names import HTTP_COMPLETION_PREFIX
+from quorate.metadata.table_names import RESPONSE_RECORD_PREFIX
 from quorate.values.elements.changes import IF_ABSENT, IF_UNCHANGED
 
 KEPT_MS: Final = 3_600_000
@@ -41,7 +41,7 @@ class StoredResponse(msgspec.Struct, array_like=True, frozen=True):
     body: bytes | None
 
 
-class Completion(msgspec.Struct, frozen=True):
+class ResponseRecord(msgspec.Struct, frozen=True):
     """This is a stored format."""
 
     response: StoredResponse | None = None
@@ -49,7 +49,7 @@ class Completion(msgspec.Struct, frozen=True):
     """The id of the attempt that has created the record."""
 
 
-_DECODER: Final = msgspec.json.Decoder(Completion)
+_DECODER: Final = msgspec.json.Decoder(ResponseRecord)
 
 
 def without_body(stored: bytes, earlier: bytes) -> bytes:
@@ -58,10 +58,10 @@ def without_body(stored: bytes, earlier: bytes) -> bytes:
         response = _DECODER.decode(stored).response if stored == earlier else None
     except ValueError, RecursionError:
         return stored
-    return msgspec.json.encode(Completion()) if response is not None and response.body else stored
+    return msgspec.json.encode(ResponseRecord()) if response is not None and response.body else stored
 
 
-class CompletionRecord:
+class AttemptRecorder:
     """One attempt's access to its request's record. It has its own session, which goes on if the client has left."""
 
     def __init__(
@@ -69,18 +69,20 @@ class CompletionRecord:
     ) -> None:
         self._session: Final = Session(database)
         self._catalog: Final = catalog
-        self._key: Final = (TOKEN_BUCKET, HTTP_COMPLETION_PREFIX + digest.hex().encode())
+        self._key: Final = (TOKEN_BUCKET, RESPONSE_RECORD_PREFIX + digest.hex().encode())
         self._attempt: Final = attempt
         self._unused: Final = unused
         self._expiry_ms: Final = database.clock.monotonic_ms() + KEPT_MS
 
-    async def create(self) -> Completion | None:
+    async def create(self) -> ResponseRecord | None:
         """Create the record. If an earlier attempt has, return its record instead, after a short wait for its response.
         Raises `Failed`."""
         try:
             await self._catalog.prepare_tokens(self._session)
             for _ in range(_POLLS_MAX):
-                put = replace(put_request(self._key, Completion(attempt=self._attempt), KEPT_MS), condition=IF_ABSENT)
+                put = replace(
+                    put_request(self._key, ResponseRecord(attempt=self._attempt), KEPT_MS), condition=IF_ABSENT
+                )
                 if (await self._session.put(put)).done:
                     return None
                 earlier = await load(self._session, self._key, _DECODER)
@@ -93,11 +95,11 @@ class CompletionRecord:
             if error.failure.kind == "unknown":
                 self._unused.add(self)
             raise Failed(_not_recorded(error.failure.message, error.failure.missing)) from None
-        return Completion()
+        return ResponseRecord()
 
     async def complete(self, response: StoredResponse) -> None:
         """Add the response. If that fails, retries find an unknown outcome."""
-        await outcome_of(self._session, self._session.put(put_request(self._key, Completion(response), KEPT_MS)))
+        await outcome_of(self._session, self._session.put(put_request(self._key, ResponseRecord(response), KEPT_MS)))
 
     async def delete(self) -> None:
         """Let a retry run, because this attempt has created the record, and written nothing."""
@@ -115,7 +117,7 @@ class CompletionRecord:
 
     async def _delete_if_own(self) -> None:
         found = await self._session.get(self._key)
-        if decoded(found, _DECODER) == Completion(attempt=self._attempt):
+        if decoded(found, _DECODER) == ResponseRecord(attempt=self._attempt):
             await self._session.put(
                 replace(put_request(self._key, None), condition=IF_UNCHANGED, context=found.context)
             )
@@ -125,10 +127,10 @@ class UnusedRecords:
     """Deletes the records of refused attempts, one at a time, so that it adds little to an overload."""
 
     def __init__(self) -> None:
-        self._records: deque[CompletionRecord] = deque(maxlen=_UNUSED_RECORDS_MAX)
+        self._records: deque[AttemptRecorder] = deque(maxlen=_UNUSED_RECORDS_MAX)
         self._is_deleting = False
 
-    def add(self, record: CompletionRecord) -> None:
+    def add(self, record: AttemptRecorder) -> None:
         self._records.append(record)
         if not self._is_deleting:
             self._is_deleting = True

@@ -1,9 +1,9 @@
 """Applies an update or a transaction once, whichever nodes receive its retries.
 
-An update such as `ADD` gives another result if it runs twice. So it commits together with a *completion record*, which
-has its request's id and its reply. All completion records of an item are under one key, and each is kept for ten
+An update such as `ADD` gives another result if it runs twice. So it commits together with an *update record*, which
+has its request's id and its reply. All update records of an item are under one key, and each is kept for ten
 minutes. The latest few are kept until the item has had no such update for a day, so that a wrong clock cannot remove
-them early. A delete of the item erases their replies (`completion_records`).
+them early. A delete of the item erases their replies (`update_records`).
 
 That key has a bounded size, so a busy item evicts records early. A retry that finds no record is then applied if all
 its earlier attempts were refused, or if its id is not among the evicted ones. Otherwise its outcome is unknown. The
@@ -36,33 +36,33 @@ from quorate.data.rights import Need, require, require_flush
 from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.completion_records import (
-    COMPLETION_TTL_MS,
-    COMPLETIONS_DECODER,
-    NO_REPLY,
-    Completion,
-    Completions,
-    Page,
-    completions_key,
-    put_completions,
-)
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
 from quorate.data.tables.storage import decoded, encode, load, privileged_session, put_request, store
 from quorate.data.tables.table import bucket_of
+from quorate.data.tables.update_records import (
+    NO_REPLY,
+    RECORD_TTL_MS,
+    UPDATE_RECORDS_DECODER,
+    Page,
+    UpdateRecord,
+    UpdateRecords,
+    put_update_records,
+    update_records_key,
+)
 from quorate.data.tables.values import SET_TYPES, kind_of
 from quorate.data.tables.writes import Write, Written
 from quorate.dynamo.requests import GetResult
 from quorate.values.requests import PutRequest
 
-COMPLETIONS_BYTES_MAX: Final = 16 * KIB
-"""The size limit for all completion records of one item. About 350 records with empty replies fit."""
-_LATEST_COMPLETIONS_KEPT: Final = 32
+RECORDS_BYTES_MAX: Final = 16 * KIB
+"""The size limit for all update records of one item. About 350 records with empty replies fit."""
+_LATEST_RECORDS_KEPT: Final = 32
 REPLY_BYTES_MAX: Final = KIB
-"""The largest reply that a completion record stores."""
-_COMPLETION_BYTES: Final = 44
-"""The size of a completion record without its reply."""
+"""The largest reply that an update record stores."""
+_RECORD_BYTES: Final = 44
+"""The size of an update record without its reply."""
 PAGE_BYTES: Final = 4 * KIB
 """A page is full with 1,024 evicted ids."""
 _PAGES_READ_MAX: Final = 256
@@ -82,8 +82,8 @@ class Attempt(msgspec.Struct):
     """The id that all attempts at one request share."""
     is_retry: bool
     """True if an earlier attempt may have been applied."""
-    has_completion: bool = False
-    """True if the write stores a completion record when it commits. `update_once` sets this."""
+    has_update_record: bool = False
+    """True if the write stores an update record when it commits. `update_once` sets this."""
     is_numbered: bool = True
     """False if the client sends the same headers with each attempt."""
     follows_refusals: Callable[[], Awaitable[bool]] | None = None
@@ -100,7 +100,7 @@ _PAGE_DECODER: Final = msgspec.json.Decoder(Page)
 
 
 def are_needed(write: Write) -> bool:
-    """True if `write` needs a completion record, because running it a second time could change the item again."""
+    """True if `write` needs an update record, because running it a second time could change the item again."""
     return not all(map(_is_repeatable, write.actions))
 
 
@@ -118,7 +118,7 @@ async def update_once(
 ) -> Reply:
     """Apply the update and return its reply. If an earlier attempt has applied it, return that attempt's reply.
     `reply_of` may run several times."""
-    guard, attempt.has_completion = _UpdateOnceGuard(write, attempt, reply_of), True
+    guard, attempt.has_update_record = _UpdateOnceGuard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
     if guard.outcome is _OUTCOME_FORGOTTEN:
         if attempt.follows_refusals and await attempt.follows_refusals():
@@ -141,39 +141,39 @@ async def _store_page(session: Session, catalog: Catalog, page: Page) -> None:
 
 
 class _UpdateOnceGuard:
-    """Keeps an update from running twice: it looks for the request's completion record before the write, and stores one
+    """Keeps an update from running twice: it looks for the request's update record before the write, and stores one
     with the write. It implements `writes.RepeatGuard`."""
 
     def __init__(self, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]) -> None:
-        self.key = completions_key(write.key)
+        self.key = update_records_key(write.key)
         self.outcome: Reply | Failure = _OUTCOME_FORGOTTEN
         """The result of the transaction's latest run."""
         self.full_page: Page | None = None
         """The page that the latest run has taken out of the records."""
         self._attempt = attempt
         self._build_reply = reply_of
-        self._completions = Completions()
+        self._records = UpdateRecords()
         self._now_ms = 0
         self._searched: Page | None = None
         """The newest page at a time when no earlier one had this request's id."""
 
     def prevents_writes(self, found: GetResult, now_ms: int) -> bool:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
-        self._completions = completions = decoded(found, COMPLETIONS_DECODER) or Completions()
+        self._records = records = decoded(found, UPDATE_RECORDS_DECODER) or UpdateRecords()
         self._now_ms, self.full_page = now_ms, None
-        for completion in completions.kept:
+        for record in records.kept:
             # An equal id is a repeat only if one of the two attempts is a retry. Two first attempts with the same id
             # are different requests, from a client that reuses its ids.
-            if completion.request_id == request_id and (self._attempt.may_be_retry or completion.by_retry):
-                reply: Reply | None = msgspec.json.decode(completion.reply)
+            if record.request_id == request_id and (self._attempt.may_be_retry or record.by_retry):
+                reply: Reply | None = msgspec.json.decode(record.reply)
                 self.outcome = _REPLY_LOST if reply is None else reply
                 return True
         self.outcome = _OUTCOME_FORGOTTEN
-        return is_retry and now_ms - completions.lost_ms < TOKEN_TTL_MS and not self._is_proved_new()
+        return is_retry and now_ms - records.lost_ms < TOKEN_TTL_MS and not self._is_proved_new()
 
     async def search_pages(self, session: Session) -> bool:
         """True if the pages prove that no earlier attempt was applied, so that the transaction should run again."""
-        page = newest = self._completions.evicted
+        page = newest = self._records.evicted
         for _ in range(_PAGES_READ_MAX):
             if page is None or _short_id(self._attempt.request_id) in page.ids:
                 break
@@ -189,7 +189,7 @@ class _UpdateOnceGuard:
         return False
 
     def _is_proved_new(self) -> bool:
-        page, searched = self._completions.evicted, self._searched
+        page, searched = self._records.evicted, self._searched
         if (
             page is None
             or searched is None
@@ -197,50 +197,50 @@ class _UpdateOnceGuard:
         ):
             return False
         # The records of retries cannot be evicted, so they may take only half of the room.
-        pinned = [one for one in self._completions.kept if one.by_retry and self._now_ms - one.at_ms < TOKEN_TTL_MS]
-        return 2 * _size_of(pinned) < COMPLETIONS_BYTES_MAX and _short_id(self._attempt.request_id) not in page.ids
+        pinned = [one for one in self._records.kept if one.by_retry and self._now_ms - one.at_ms < TOKEN_TTL_MS]
+        return 2 * _size_of(pinned) < RECORDS_BYTES_MAX and _short_id(self._attempt.request_id) not in page.ids
 
     def record(self, results: Sequence[Written], now_ms: int) -> PutRequest:
         self.outcome = self._build_reply(results[0])
         reply = encode(self.outcome)
-        new = Completion(
+        new = UpdateRecord(
             self._attempt.request_id,
             now_ms,
             self._attempt.is_retry,
             msgspec.Raw(reply) if len(reply) <= REPLY_BYTES_MAX else NO_REPLY,
         )
-        completions = _add_and_evict(self._completions, new)
-        if (page := completions.evicted) is not None and len(page.ids) >= PAGE_BYTES:
+        records = _add_and_evict(self._records, new)
+        if (page := records.evicted) is not None and len(page.ids) >= PAGE_BYTES:
             self.full_page = page
-            completions.evicted = Page(b"", page.name(), completions.lost_ms)
-        return put_completions(self.key, completions, now_ms)
+            records.evicted = Page(b"", page.name(), records.lost_ms)
+        return put_update_records(self.key, records, now_ms)
 
 
 def _short_id(request_id: str) -> bytes:
     return xxh32_digest(request_id.encode())
 
 
-def _size_of(completions: Sequence[Completion]) -> int:
-    return sum([_COMPLETION_BYTES + len(one.reply) for one in completions])
+def _size_of(records: Sequence[UpdateRecord]) -> int:
+    return sum([_RECORD_BYTES + len(one.reply) for one in records])
 
 
-def _add_and_evict(completions: Completions, new: Completion) -> Completions:
-    """Add a completion record, and evict old ones. A recent record written by a retry is never evicted, because the
+def _add_and_evict(records: UpdateRecords, new: UpdateRecord) -> UpdateRecords:
+    """Add an update record, and evict old ones. A recent record written by a retry is never evicted, because the
     request's first attempt may still arrive. `prevents_writes` bounds the number of such records."""
-    recent = [one for one in completions.kept[:-_LATEST_COMPLETIONS_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
-    recent += [*completions.kept[-_LATEST_COMPLETIONS_KEPT:], new]
-    excess = _size_of(recent) - COMPLETIONS_BYTES_MAX
-    lost_ms, kept = completions.lost_ms, []
-    page = completions.evicted if new.at_ms - lost_ms < TOKEN_TTL_MS else None
-    for completion in recent:
-        if excess > 0 and (not completion.by_retry or new.at_ms - completion.at_ms >= TOKEN_TTL_MS):
-            excess -= _COMPLETION_BYTES + len(completion.reply)
+    recent = [one for one in records.kept[:-_LATEST_RECORDS_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
+    recent += [*records.kept[-_LATEST_RECORDS_KEPT:], new]
+    excess = _size_of(recent) - RECORDS_BYTES_MAX
+    lost_ms, kept = records.lost_ms, []
+    page = records.evicted if new.at_ms - lost_ms < TOKEN_TTL_MS else None
+    for record in recent:
+        if excess > 0 and (not record.by_retry or new.at_ms - record.at_ms >= TOKEN_TTL_MS):
+            excess -= _RECORD_BYTES + len(record.reply)
             page = page or Page(b"", "", lost_ms)
-            page = replace(page, ids=page.ids + _short_id(completion.request_id))
-            lost_ms = max(lost_ms, completion.at_ms)
+            page = replace(page, ids=page.ids + _short_id(record.request_id))
+            lost_ms = max(lost_ms, record.at_ms)
         else:
-            kept.append(completion)
-    return Completions(new.at_ms if excess > 0 else lost_ms, kept, page)
+            kept.append(record)
+    return UpdateRecords(new.at_ms if excess > 0 else lost_ms, kept, page)
 
 
 class _TokenUse(msgspec.Struct, array_like=True):
@@ -290,7 +290,7 @@ class Token(NamedTuple):
         if self.attempt is None:
             return put_request(self.key, self.digest, TOKEN_TTL_MS)
         use = _TokenUse(self.digest, self.attempt.request_id, now_ms, self.attempt.is_retry)
-        return put_request(self.key, use, COMPLETION_TTL_MS)
+        return put_request(self.key, use, RECORD_TTL_MS)
 
 
 async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt: Attempt | None) -> str:
@@ -307,5 +307,5 @@ async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt
         return table_id
     table = await catalog.describe(session, name)
     await catalog.prepare_bucket(session, TOKEN_BUCKET)
-    await store(privileged_session(session), key, table.id, COMPLETION_TTL_MS)
+    await store(privileged_session(session), key, table.id, RECORD_TTL_MS)
     return table.id

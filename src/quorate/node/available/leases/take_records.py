@@ -1,4 +1,4 @@
-"""Stores *completion records*, which list what recent pops returned, on a majority of replicas
+"""Stores *take records*, which list what recent pops returned, on a majority of replicas
 (`values.crdt.takes`)."""
 
 from collections.abc import Callable
@@ -9,10 +9,10 @@ from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.ring.buckets import majority
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait
-from quorate.node.available.leases.messages import CompletionsAsk, CompletionsReply, CompletionsWrite
+from quorate.node.available.leases.messages import TakeRecordsAsk, TakeRecordsReply, TakeRecordsWrite
 from quorate.node.available.leases.quorum_lease import ReplicaSets, are_majorities
 from quorate.node.common.context import NodeContext
-from quorate.values.crdt.takes import CompletionRecord
+from quorate.values.crdt.takes import TakeRecord
 
 _ASK_TIMEOUT_MS: Final = 500
 _OK: Final = int(Status.OK)
@@ -20,35 +20,35 @@ _NOT_READY: Final = int(Status.NOT_READY)
 _REFUSED: Final = int(Status.FENCED)
 
 
-class CompletionsLost(Exception):
-    """Raised if a read may be incomplete, because too many replicas may have lost completion records."""
+class TakeRecordsLost(Exception):
+    """Raised if a read may be incomplete, because too many replicas may have lost take records."""
 
 
-class Completions:
-    """Writes and reads completion records on a majority of replicas, and serves such requests from peers."""
+class TakeRecords:
+    """Writes and reads take records on a majority of replicas, and serves such requests from peers."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         dispatch = node.peers.dispatch
-        dispatch.register({CompletionsWrite: self._on_request, CompletionsAsk: self._on_request})
-        dispatch.register({CompletionsReply: dispatch.on_reply})
+        dispatch.register({TakeRecordsWrite: self._on_request, TakeRecordsAsk: self._on_request})
+        dispatch.register({TakeRecordsReply: dispatch.on_reply})
 
-    async def store(self, key: bytes, completions: list[CompletionRecord], sides: ReplicaSets, timeout_ms: int) -> bool:
+    async def store(self, key: bytes, take_records: list[TakeRecord], sides: ReplicaSets, timeout_ms: int) -> bool:
         """Store the records on a majority of each replica set. Returns False if that fails."""
 
         def are_stored(answers: Answers) -> bool:
             return are_majorities(sides, [member for member, one in answers.items() if one.status == _OK])
 
-        write = partial(CompletionsWrite, key=key, completions=completions)
+        write = partial(TakeRecordsWrite, key=key, take_records=take_records)
         return are_stored(await self._ask_replica_sets(sides, write, timeout_ms, are_stored))
 
     async def read(
         self, key: bytes, names: list[bytes], since_ms: float, sides: ReplicaSets, others: tuple[int, ...]
-    ) -> list[CompletionRecord] | None:
-        """Read all completion records that were stored since `since_ms` on a majority of any replica set in `sides`.
+    ) -> list[TakeRecord] | None:
+        """Read all take records that were stored since `since_ms` on a majority of any replica set in `sides`.
 
         `others` are further members that may have been replicas under a ring that this node missed. Returns None if too
-        few answer, and raises `CompletionsLost` if too many may have lost records.
+        few answer, and raises `TakeRecordsLost` if too many may have lost records.
         """
         node = self._node
         groups = [(side, majority(len(side))) for side in sides]
@@ -64,13 +64,13 @@ class Completions:
         asked = [*sides, others]
         way_ms = _ASK_TIMEOUT_MS + node.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
-        question = partial(CompletionsAsk, key=key, names=names, age_ms=age_ms)
+        question = partial(TakeRecordsAsk, key=key, names=names, age_ms=age_ms)
         answers = await self._ask_replica_sets(asked, question, _ASK_TIMEOUT_MS, is_complete)
         if is_complete(answers):
-            return [completion for one in answers.values() for completion in one.completions]
+            return [take_record for one in answers.values() for take_record in one.take_records]
         lost = [member for member, one in answers.items() if one.status == _NOT_READY]
         if may_hide_a_record(lambda member: member in lost or member not in node.view.names):
-            raise CompletionsLost
+            raise TakeRecordsLost
         return None
 
     def _ask_replica_sets(
@@ -89,21 +89,21 @@ class Completions:
     def _on_request(self, member: int, message: PeerMessage, age_ms: float) -> None:
         self._serve_request(message, partial(self._node.peers.send, member))
 
-    def _serve_request(self, message: PeerMessage, reply: Callable[[CompletionsReply], object]) -> None:
+    def _serve_request(self, message: PeerMessage, reply: Callable[[TakeRecordsReply], object]) -> None:
         node, storage = self._node, self._node.storage
-        assert isinstance(message, (CompletionsWrite, CompletionsAsk))
+        assert isinstance(message, (TakeRecordsWrite, TakeRecordsAsk))
         number = message.id
 
         def on_stored(argument: None, durable: bool) -> None:
-            reply(CompletionsReply(number, _OK if durable else _REFUSED))
+            reply(TakeRecordsReply(number, _OK if durable else _REFUSED))
 
         if node.read_only_mode.reason or not node.view.serves:
-            reply(CompletionsReply(number, _REFUSED))
-        elif isinstance(message, CompletionsWrite):
-            storage.completions.add(message.key, message.completions)
+            reply(TakeRecordsReply(number, _REFUSED))
+        elif isinstance(message, TakeRecordsWrite):
+            storage.take_records.add(message.key, message.take_records)
             storage.commits.wait(False, on_stored, None)
         else:
             since_ms = node.ports.clock.monotonic_ms() - message.age_ms
-            knows = storage.completions.complete_since_ms < since_ms
-            found = storage.completions.records_about(message.key, set(message.names), since_ms)
-            reply(CompletionsReply(number, _OK if knows else _NOT_READY, found))
+            knows = storage.take_records.complete_since_ms < since_ms
+            found = storage.take_records.records_about(message.key, set(message.names), since_ms)
+            reply(TakeRecordsReply(number, _OK if knows else _NOT_READY, found))
