@@ -121,14 +121,14 @@ def test_values_can_contain_any_bytes(lab: EngineFactory) -> None:
     assert {key: engine.get(Space.DATA, key) for key in values} == values
 
 
-def test_operations_of_one_batch_apply_in_order(lab: EngineFactory) -> None:
+def test_operations_of_one_write_batch_apply_in_order(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"1"), (Space.DATA, b"k", None), (Space.DATA, b"k", b"3")])
     engine.write([(Space.DATA, b"gone", b"1"), (Space.DATA, b"gone", None)])
     assert scan_all_rows(engine) == [(b"k", b"3")]
 
 
-def test_key_spaces_are_separate_but_one_batch_can_write_to_several(lab: EngineFactory) -> None:
+def test_key_spaces_are_separate_but_one_write_batch_can_write_to_several(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(space, b"k", space.name.encode()) for space in Space])
     assert [engine.get(space, b"k") for space in Space] == [b"DATA", b"META", b"HINTS"]

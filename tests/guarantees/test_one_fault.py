@@ -240,7 +240,7 @@ def test_a_repeated_del_that_shared_a_second_round_deletes_no_later_write(confli
     target, other, _ = cluster.replicas
     run(cluster, target, "HSET b:k f old")
     cluster.holds = lambda sender, receiver, message: receiver == target and isinstance(message, WriteReply)
-    session_of(cluster, target).send("HSET b:k g old")  # Both DELs queue behind it, and then form one batch.
+    session_of(cluster, target).send("HSET b:k g old")  # Both DELs queue behind it, and then share one operation.
     cluster.world.run(5)
     cluster.drops = lambda sender, receiver, message: receiver == target and isinstance(message, Write)
     cluster.nodes[other].peers.detector.suspect(target, cluster.nodes[other].ports.clock.monotonic_ms(), "test")

@@ -161,7 +161,9 @@ def cases_of(cluster: Partition, key_type: KeyType) -> list[Case]:
 @pytest.mark.parametrize("conflicts", CONFLICTS)
 @pytest.mark.parametrize("type_name", TYPES)
 @pytest.mark.parametrize("replicas_here", [0, 1, 2])
-def test_a_batch_needs_what_its_commands_need_alone(replicas_here: int, type_name: str, conflicts: str) -> None:
+def test_a_key_transaction_needs_what_its_commands_need_alone(
+    replicas_here: int, type_name: str, conflicts: str
+) -> None:
     cluster, key_type = Partition(replicas_here, conflicts), TYPES[type_name]
     here, there = cluster.here, cluster.there
     cases = cases_of(cluster, key_type)
@@ -174,12 +176,12 @@ def test_a_batch_needs_what_its_commands_need_alone(replicas_here: int, type_nam
 
     accepted = []
     for case in cases:
-        single, piped, batched = [[on(key, line, 3) for line in case.lines] for key in case.keys]
+        single, piped, queued = [[on(key, line, 3) for line in case.lines] for key in case.keys]
         alone = [run(here, line) for line in single]
         assert (alone[0] != REFUSED) == cluster.allows(case.need, case.holds_key), case
         assert alone[1] != REFUSED, case
         assert shown(here.pipeline(*piped)) == alone, case
-        assert shown(here.multi(batched)) == (REFUSED if REFUSED in alone else alone), case
+        assert shown(here.multi(queued)) == (REFUSED if REFUSED in alone else alone), case
         if REFUSED not in alone:
             accepted.append(case)
 
@@ -244,7 +246,7 @@ def test_a_multi_on_several_keys_reports_no_existing_key_as_missing(replicas_her
 @pytest.mark.every_case
 @pytest.mark.extended
 @pytest.mark.parametrize("replicas_here", [0, 1])
-def test_a_batch_that_uses_only_its_own_writes_needs_no_replica(replicas_here: int) -> None:
+def test_a_key_transaction_that_uses_only_its_own_writes_needs_no_replica(replicas_here: int) -> None:
     cluster = Partition(replicas_here)
     cluster.begin()
     members = " ".join(map(str, range(3_000)))
@@ -259,7 +261,7 @@ def test_a_batch_that_uses_only_its_own_writes_needs_no_replica(replicas_here: i
 
 
 @pytest.mark.extended
-def test_a_refused_batch_does_not_fail_other_clients_batches_on_its_key() -> None:
+def test_a_refused_key_transaction_does_not_fail_those_of_other_clients_on_its_key() -> None:
     cluster = Partition(0)
     key = cluster.new_key()
     cluster.begin()

@@ -312,7 +312,7 @@ def cluster_with_cold_replicas(blocked, read_ms):
 
 
 @pytest.mark.parametrize("writes", [False, True])
-def test_a_batch_stays_together_while_its_rows_are_read(writes):
+def test_a_peer_batch_stays_together_while_its_rows_are_read(writes):
     blocked = set()
     cluster = cluster_with_cold_replicas(blocked, read_ms=1)
     counters = cluster.nodes[1].ports.counters
@@ -327,7 +327,7 @@ def test_a_batch_stays_together_while_its_rows_are_read(writes):
 
 @pytest.mark.parametrize("writes", [False, True])
 @pytest.mark.parametrize("cached", [1, 19])
-def test_cached_keys_do_not_wait_for_the_cold_keys_of_their_batch(cached, writes):
+def test_cached_keys_do_not_wait_for_the_cold_keys_of_their_peer_batch(cached, writes):
     cluster = cluster_with_cold_replicas(set(), read_ms=100)
     send_together(cluster, BATCHED_KEYS[:cached], writes=True)
     cluster.world.run(500)
@@ -339,7 +339,7 @@ def test_cached_keys_do_not_wait_for_the_cold_keys_of_their_batch(cached, writes
 
 
 @pytest.mark.parametrize("writes", [False, True])
-def test_a_batch_is_not_confirmed_if_the_disks_of_its_replicas_hang(writes):
+def test_a_peer_batch_is_not_confirmed_if_the_disks_of_its_replicas_hang(writes):
     cluster = cluster_with_cold_replicas(set(), read_ms=100 * COLD_WAIT_MS_MAX)
     replies = send_together(cluster, BATCHED_KEYS, writes)
     cluster.world.run(15 * COLD_WAIT_MS_MAX)

@@ -12,14 +12,14 @@ OPTIONS = SimOptions(workload="one-key", seconds=10)
 
 @pytest.mark.parametrize("seed", tiers([1, 2, 3, 4], default=1))
 @pytest.mark.extended
-def test_batches_stay_atomic_under_faults(seed: int) -> None:
+def test_key_transactions_stay_atomic_under_faults(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == []
     assert outcome.operations["hashes judged"] and outcome.operations["collect ok"]
 
 
 @pytest.mark.slow
-def test_batches_succeed_on_every_kind_of_side() -> None:
+def test_key_transactions_succeed_on_every_kind_of_side() -> None:
     """In some seeds, the faults leave no side that can write without a replica."""
     options = SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",))
     unreached = {f"probe with {side} ok" for side in (NO_REPLICA, MINORITY, MAJORITY)}

@@ -4,7 +4,7 @@ A RESP name is `bucket:key` if a valid bucket name precedes its first colon. Any
 `:1:alice`, is a key of the default bucket. If a key of the default bucket looks like `bucket:key`, its name has
 `default:` in front.
 
-Deleting or replacing a bucket gives it a new *epoch*, a number that is appended to the bucket's name in storage.
+In storage, the id of the bucket epoch is appended to the bucket's name.
 
 Invariants:
 - Each (bucket, key) has exactly one name. Redis Cluster clients compute the slot from the name, so an alias such as
@@ -29,8 +29,8 @@ ALL_BUCKETS: Final = b""
 TOKEN_BUCKET: Final = b"dynamodb"
 """The bucket that holds the idempotency tokens of recent DynamoDB transactions, and the ids of HTTP requests."""
 BATCH_KEY_PREFIX: Final = b"\0quorate batch "
-"""The prefix of internal keys that store the replies to a batch of commands, so that a retry of the batch does not run
-it twice (`node.consistent.groups.batches`)."""
+"""The prefix of internal keys that store the replies to a program batch, so that its retry does not run it twice
+(`node.consistent.groups.batches`)."""
 SCRIPT_ROUTING_KEY: Final = BATCH_KEY_PREFIX + b"script"
 """Chooses the leader for a script that declares no keys. It is never read or written."""
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"

@@ -17,7 +17,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     whole_record_bytes_max: int = 512
     """If a collection's record is larger than this, a write sends replicas only the changed bytes."""
     batch_requests_min: int = 2
-    """Gets or puts are sent in batches if one iteration of the event loop has at least this many."""
+    """Gets or puts are sent in peer batches if one iteration of the event loop has at least this many."""
     page_fanout: int = limits.PAGE_FANOUT
     """Large collections are stored in a tree of pages, with this many rows per page on average. 0 disables paging."""
     record_cache_bytes: int = 64 * limits.MIB

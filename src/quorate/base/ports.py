@@ -141,7 +141,7 @@ class Transport(Protocol):
 
 
 class Space(IntEnum):
-    """The separate, ordered key spaces of an engine. A batch is atomic even if it spans several."""
+    """The separate, ordered key spaces of an engine. A write batch is atomic even if it spans several."""
 
     DATA = 0
     META = 1
@@ -177,7 +177,7 @@ class OpenReport(msgspec.Struct, frozen=True):
 
 
 WriteOperation = tuple[Space, bytes, bytes | None]
-"""One write in a batch: (space, key, value). A value of None deletes the key."""
+"""One operation in a write batch: (space, key, value). A value of None deletes the key."""
 
 
 class Pin(Protocol):

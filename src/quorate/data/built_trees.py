@@ -43,8 +43,8 @@ class NeedsPauses(Exception):
 
 
 def builder_of(session: Session) -> Builder | None:
-    """Return the node's builder of page trees. None inside a script, which cannot pause for a build, and in a batch on
-    an always-writable key, whose commit cannot adopt a tree."""
+    """Return the node's builder of page trees. None inside a script, which cannot pause for a build, and in a key
+    transaction, whose commit cannot adopt a tree."""
     is_barred = session.in_script or isinstance(session.workspace, KeyWorkspace)
     return None if is_barred else session.store.transactions().builder()
 

@@ -57,9 +57,9 @@ class Database:
         self.contended: dict[Key, float] = {}
         """Maps each key to the time of the last transaction conflict on it."""
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}
-        """The transactions that are waiting for locks, grouped by their list of keys. Each group runs as one batch."""
-        self.batch_waiting_for_key: dict[Key, Any] = {}
-        """Maps each key of a waiting transaction to the latest small batch that uses the key."""
+        """The commit groups that are waiting for locks, by their list of keys."""
+        self.commit_group_by_key: dict[Key, Any] = {}
+        """Maps each key of a waiting transaction to the latest small commit group that uses the key."""
         self.transaction_reads: Counter[bool] = Counter()
         """How many keys the read commands of transactions have found (True), and have not found (False)."""
         self.workspaces = 0

@@ -25,7 +25,7 @@ class Failed(Exception):
 
 class Abandoned(CallerError):
     """Long work has stopped because its client has left, and has changed nothing. As after any `CallerError`, the
-    transactions that shared its batch run again without it."""
+    transactions that shared its commit group run again without it."""
 
     def __init__(self) -> None:
         super().__init__("the command was stopped, because the client closed the connection while it waited")

@@ -3,8 +3,8 @@
 A result comes through a callback, exactly once, on the event loop's thread, possibly before the call returns. So a
 request needs no future and no task. "Fails with `caller`" means a reply with a `Failure` of that kind.
 
-Buckets with `conflicts=none` order their writes by consensus. A bucket's *epoch* is one generation of its contents:
-deleting or replacing the bucket starts a new one. A counter is stored as *shards*, one for each node that adds to it.
+Buckets with `conflicts=none` order their writes by consensus. A counter is stored as *shards*, one for each node that
+adds to it.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,5 +1,4 @@
-"""A *bucket epoch* is one generation of a bucket's contents. The ring maps each bucket's name to the id of its live
-epoch, so one ring change deletes or replaces all its keys.
+"""Maps each bucket's name to the id of its live bucket epoch, so that one ring change deletes or replaces all its keys.
 
 Records are stored under the name and the id (`base.keyspace.stored_bucket`). Every bucket begins in bucket epoch 0,
 which is stored under the name alone. A new id is the version of the ring that introduces it, so none is used twice.

@@ -96,7 +96,7 @@ class NodeView(ClusterView):
         self.bucket_epochs = metadata.bucket_epochs
         self.has_bucket_epochs = metadata.bucket_epochs.changed > 0
         """True once any bucket has been deleted or replaced. From then on, a bucket's name in storage may have a
-        suffix, its *epoch*, that separates its new contents from the old (`metadata.bucket_epochs`)."""
+        suffix, the id of its bucket epoch (`metadata.bucket_epochs`)."""
         self.loading = LoadingBuckets(self.bucket_epochs) if self.bucket_epochs.restores else None
         """None unless a restore is unfinished."""
         self.read_ring = read_ring(ring)

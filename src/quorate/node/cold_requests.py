@@ -170,7 +170,7 @@ class ColdRequests(Component):
         )
 
     def _park_batch_if_cold(self, member: int, batch: PeerReadBatch | PeerWriteBatch, age_ms: float) -> bool:
-        """Let a batch wait as one if most of its keys are cold. The requests for its other keys go ahead singly.
+        """Let a peer batch wait as one if most of its keys are cold. The requests for its other keys go ahead singly.
 
         In any other batch it is the cold requests that continue singly. Either way, no cached key waits for the disk.
         """

@@ -11,8 +11,8 @@ A bucket is either always writable, as in the Dynamo paper, or has `conflicts=no
 Each path extends the paper's `Routing`, and passes writes through the same `Admission`.
 A change of a TTL becomes a put under `conflicts=none`, and otherwise runs in `node.available.expiry.operation`.
 
-Deleting or replacing a bucket starts a new *bucket epoch*, whose keys are stored under another name. So the router
-first rewrites the request to use the name of the bucket's current epoch (`node.common.buckets.live_buckets`).
+Each bucket epoch is stored under its own name. So the router first rewrites the request to use the name of the
+live one (`node.common.buckets.live_buckets`).
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,8 +1,8 @@
 """Remembers what a key's vector clock was just before a put reached this replica indirectly.
 
 A put can arrive through repair, or inside a later increment, before its own message does. When that message arrives,
-the replica must decide which *elements* (fields, members or counters) were written before the put. Timestamps may be
-skewed, so the replica uses the remembered vector clock (`values.plain.second_round`).
+the replica must decide which elements were written before the put. Timestamps may be skewed, so the replica uses the
+remembered vector clock (`values.plain.second_round`).
 
 If it has not remembered the clock, the replica reports the elements to the put's coordinator. That node removes them,
 or, if they may be newer than the put, reports the put's outcome as unknown.

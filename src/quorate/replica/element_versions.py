@@ -1,4 +1,4 @@
-"""Gives a write of a collection's or a counter's *elements* its actor and time, on the coordinator."""
+"""Gives a write of a collection's or a counter's elements its actor and time, on the coordinator."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -1,5 +1,5 @@
 """The rules for *late writes*: writes that a cut-off member acknowledges after the others have deleted or replaced the
-bucket. They land in an outdated *epoch*, or generation, of the bucket (`metadata.bucket_epochs`).
+bucket. They land in an outdated bucket epoch (`metadata.bucket_epochs`).
 
 With w=1, a node accepts writes even while it is cut off, and the other members cannot distinguish it from a node that
 is down. A bucket may be deleted or replaced while one host of a region is away, so each of its members must rescue its

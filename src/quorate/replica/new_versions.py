@@ -1,7 +1,7 @@
 """Builds the new record for a put, its retry or its second round, on the coordinator.
 
 The paper's put (`dynamo.store.new_versions`) creates each version. `values.plain.drafts` prepares its input, and adds
-a collection's *elements* that survive it: a put with a context keeps those that the context does not cover, even under
+a collection's elements that survive it: a put with a context keeps those that the context does not cover, even under
 last-write-wins. A *second round* repeats a put to replace versions that replicas report (`values.plain.second_round`).
 A write *ends* an earlier write by listing that write's id, which hides any retries of it (`values.versions.attempts`).
 A record's *marker* is the oldest actor that this node may reuse for the key (`dynamo.versions.actor`).

@@ -4,8 +4,9 @@ Each partition has its own checkpoint, which records the first row of the journa
 checkpoint does not include. So partitions are saved a few at a time, while writes continue. Afterwards, a row called
 the *head* records the journal's new first row.
 
-Nothing here needs an fsync: a power failure loses only the latest batches, and a batch's records and journal row are
-lost together. A partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its records.
+Nothing here needs an fsync: a power failure loses only the latest write batches, and a batch's records and journal row
+are lost together. A partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its
+records.
 """
 
 import logging

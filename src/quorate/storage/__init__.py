@@ -2,6 +2,6 @@
 
 Read `commit_queue` first. Invariants:
 
-- A write is acknowledged only when its batch has reached the operating system, or the disk if it is synced.
+- A write is acknowledged only when its write batch has reached the operating system, or the disk if it is synced.
 - Everything stored has a checksum, and damaged bytes are never returned as data.
 """

@@ -28,7 +28,7 @@ _ROUNDS_MAX: Final = 16
 """The most rounds of background reads for one piece of work. After that it runs, even if rows are still uncached."""
 _ROWS_IN_FLIGHT: Final = READ_THREADS_MAX // 2
 """The most concurrent reads for one piece of work, so that a large request cannot occupy all reader threads.
-Work with more lanes, such as a batch of requests, may have one for each."""
+Work with more lanes, such as a peer batch, may have one for each."""
 WARM_REQUESTS: Final = 50_000
 """After this many consecutive requests without a disk read, stop checking for uncached rows until reads are slow
 again."""

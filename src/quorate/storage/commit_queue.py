@@ -1,4 +1,4 @@
-"""Group commit: all writes of one iteration of the event loop form one batch, and waiting batches share an fsync.
+"""Group commit: all writes of one iteration of the event loop form one write batch, and waiting batches share an fsync.
 
 Invariants:
 - Reads see queued writes. But a record leaves the node only after its batch is written (`write_if_queued`). Otherwise a

@@ -1,7 +1,7 @@
 """The stored form of collections and counters. The logic is in `values.crdt` and `values.pages`.
 
-An *element* is one member or field of a collection. Each *actor* (a writing node) numbers its writes to a key; that
-number is the field `counter`. A Redis counter is stored as one *shard* per actor, which holds that actor's increments.
+Each *actor* (a writing node) numbers its writes to a key; that number is the field `counter`. A Redis counter is
+stored as one *shard* per actor, which holds that actor's increments.
 
 A *reset* is a delete or overwrite of a counter. It stores an *observed reset*: how much of each shard it has seen.
 Readers subtract that amount, so concurrent increments survive. Setting a TTL stores a *checkpoint*: an observed reset

@@ -7,7 +7,7 @@ newest first, and when it is empty the two dicts swap roles. Popular keys enter 
 last. A hit in the young dict moves nothing. Dropping the old dict all at once would block the node for 10 to 20 ms per
 25,000 records.
 
-Invariant: the cache holds what the engine will hold once the queued batch is written. A failed batch clears it.
+Invariant: the cache holds what the engine will hold once the queued write batch is written. A failed batch clears it.
 """
 
 from collections.abc import Callable

@@ -2,8 +2,8 @@
 
     prefix  Unix time  storage key
 
-The owner writes and deletes the rows, in the batch of the change that they belong to. Fired timers leave a long stretch
-of deleted rows, which the engine is slow to skip. So scans begin at a lower bound that is kept in memory.
+The owner writes and deletes the rows, in the write batch of the change that they belong to. Fired timers leave a long
+stretch of deleted rows, which the engine is slow to skip. So scans begin at a lower bound that is kept in memory.
 """
 
 from typing import Final

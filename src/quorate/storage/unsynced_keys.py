@@ -1,7 +1,7 @@
 """Tracks the keys whose writes still wait for an fsync, so that a reader can wait for that same fsync.
 
-A power cut would undo such a write, and with it any reply that rests on it. The table has all keys of each batch that
-asks for an fsync, whatever their buckets. The keys of a batch whose fsync has failed stay for good.
+A power cut would undo such a write, and with it any reply that rests on it. The table has all keys of each write batch
+that asks for an fsync, whatever their buckets. The keys of a batch whose fsync has failed stay for good.
 """
 
 import operator

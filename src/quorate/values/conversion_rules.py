@@ -26,7 +26,7 @@ Four cases need more care:
   because one attempt's follow-up write (`values.plain.second_round`) may remove the others. If a late attempt would
   beat the latest value, that value's timestamp is raised. During the plan, a follow-up write therefore always creates a
   new version.
-- A record can hold *strings* (plain values, as siblings) and *elements* (of a collection or counter), which share one
+- A record can hold *strings* (plain values, as siblings) and elements, which share one
   TTL. Elements that have expired through a string's TTL would reappear if that string were dropped. So the conversion
   makes that string win over a tombstone. If the string loses to another string, the walk (or a restore from a backup)
   removes those elements.

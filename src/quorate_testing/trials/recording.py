@@ -1,8 +1,8 @@
 """Records a real node's disk writes in *side files* outside its store, so that the simulator's checks can inspect them.
 
 The checks need the dots of every write, which the simulator reads from its disks (`sim/observers/observer.py`). Here a
-wrapper around the production engine appends each batch to a side file before storing it, and appends a mark once it is
-stored. Each append is one `write` call, so a killed process loses at most part of its last entry.
+wrapper around the production engine appends each write batch to a side file before storing it, and appends a mark once
+it is stored. Each append is one `write` call, so a killed process loses at most part of its last entry.
 
 Invariants:
 - A side file has every change of DATA and HINTS that the engine may hold, in order.

@@ -5,7 +5,7 @@ checks run here:
 
 - write-quorum: At an acknowledgement, W hosts held the write. Hints count, unless the write was strict.
 - hint: A hint is deleted only after its target replica holds it.
-- store: A batch that the engine stored is still there after a kill.
+- store: A write batch that the engine stored is still there after a kill.
 
 A batch that was in flight during a kill counts if the next process found it. Otherwise it was never acknowledged, and
 its dots may be issued again.

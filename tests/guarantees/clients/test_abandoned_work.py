@@ -105,7 +105,7 @@ def test_a_transaction_or_script_stops_as_a_whole(monkeypatch):
     assert len(listener.replies()) == 1
 
 
-def test_a_stopped_transaction_commits_nothing_with_those_that_share_its_batch():
+def test_a_stopped_transaction_commits_nothing_with_those_that_share_its_commit_group():
     node = Clients()
     key = (b"b", b"k")
     departed, outcomes = [], {}

@@ -51,7 +51,7 @@ class Cluster(SmallCluster):
         return replies
 
     def before_commit(self, client: ClusterClient, act: Callable[[], object]) -> None:
-        """Run `act` while the first commit of the batch that `client` has sent is on its way."""
+        """Run `act` while the first commit of the key transaction that `client` has sent is on its way."""
         self.holds = lambda sender, target, message: is_commit(message)
         self.run_until(lambda: self.held_back, step_ms=1)
         self.holds = no_messages

@@ -203,7 +203,7 @@ def test_a_pipeline_pauses_while_its_client_reads_no_replies(end):
     assert other.call("GET", "b:x") == b"10"
 
 
-def a_repeated_batch_takes_effect_once(fault="lost reply", after_ms=0):
+def a_repeated_program_batch_takes_effect_once(fault="lost reply", after_ms=0):
     cluster = cluster_with_as_redis()
     client = cluster.client(2)
     client.send(*make_increments(100))
@@ -220,7 +220,7 @@ def a_repeated_batch_takes_effect_once(fault="lost reply", after_ms=0):
 @pytest.mark.parametrize("after_ms", range(6))
 @pytest.mark.parametrize("fault", ["kill", "takeover", "lost reply"])
 def test_a_pipeline_keeps_its_order_while_the_leader_changes(fault, after_ms):
-    a_repeated_batch_takes_effect_once(fault, after_ms)
+    a_repeated_program_batch_takes_effect_once(fault, after_ms)
 
 
 @pytest.mark.extended
@@ -229,7 +229,7 @@ def test_each_pipeline_scenario_catches_its_planted_bug():
     with caught("a-sequence-passes-a-declined-command"):
         a_declined_script_holds_back_later_commands()
     with caught("a-repeated-batch-runs-again"):
-        a_repeated_batch_takes_effect_once()
+        a_repeated_program_batch_takes_effect_once()
 
 
 @pytest.mark.extended
@@ -249,7 +249,7 @@ def test_a_pipeline_keeps_its_order_while_a_join_splits_its_group():
 def test_no_pipelined_command_overtakes_one_whose_outcome_is_unknown():
     cluster = cluster_with_as_redis()
     client, outage = cluster.client(1), Outage(cluster, done=False)
-    # KV.GET runs alone, so the commands behind it are not in the batch of the first.
+    # KV.GET runs alone, so the commands behind it are not in the program batch of the first.
     client.send("INCR b:x", "PUBLISH news 1", "KV.GET b:x", "INCR c:y", *in_multi(*make_increments(1)))
     replies = client.wait_for_replies()
     assert [str(reply).split()[0] for reply in (*replies[:4], replies[-1])] == ["UNKNOWN", *["UNAVAILABLE"] * 4]
@@ -257,7 +257,7 @@ def test_no_pipelined_command_overtakes_one_whose_outcome_is_unknown():
     assert client.pipeline(("INCR", "c:y"), ("GET", "b:x")) == [1, b"0"]
 
 
-def test_pipelined_replies_that_exceed_one_batch_arrive_complete():
+def test_pipelined_replies_that_exceed_one_program_batch_arrive_complete():
     cluster = cluster_with_as_redis()
     client, jobs = cluster.client(2), [b"%d" % number * (BATCH_REPLIES_BYTES_MAX // 5) for number in range(8)]
     client.pipeline(*[("RPUSH", "b:jobs", job) for job in jobs])

@@ -1,7 +1,7 @@
 """A memory engine with the failures of real machines, for tests.
 
-Each batch that is not yet synced has an undo entry. A power loss undoes the newest of these batches. Like a torn log,
-that leaves a prefix of the batches, and never part of one. A killed process loses nothing, because its batches had
+Each write batch that is not yet synced has an undo entry. A power loss undoes the newest of these batches. Like a torn
+log, that leaves a prefix of the batches, and never part of one. A killed process loses nothing, because its batches had
 reached the operating system.
 
 Invariants:

@@ -35,7 +35,7 @@ class QueueFixture:
         self.write_results.append((name, durable))
 
 
-def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -> None:
+def test_writes_of_one_iteration_form_one_write_batch_and_are_readable_immediately() -> None:
     bench = QueueFixture()
     bench.put("a")
     bench.put("b")
@@ -87,7 +87,7 @@ def test_a_hanging_disk_gets_a_bounded_number_of_sync_requests(error: StorageErr
     assert bench.queue.unsynced_waiters() == 0
 
 
-def test_neither_a_failed_batch_nor_any_later_one_is_acknowledged() -> None:
+def test_neither_a_failed_write_batch_nor_any_later_one_is_acknowledged() -> None:
     bench = QueueFixture()
     bench.engine.failure = StorageError("Input/output error")
     bench.put("a")

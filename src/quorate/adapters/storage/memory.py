@@ -1,6 +1,6 @@
 """A storage engine that keeps everything in memory, for tests, trials and the simulator.
 
-It passes the same conformance tests as RocksDB: batches are atomic, `sync` answers later on the event loop, and a
+It passes the same conformance tests as RocksDB: write batches are atomic, `sync` answers later on the event loop, and a
 closed engine refuses everything. A scan copies its range when it begins, so it does not see later writes.
 """
 

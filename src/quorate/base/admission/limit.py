@@ -36,7 +36,7 @@ HELD_UP_MS: Final = 50
 """After a delay this long, a write's client may have timed out, and written the key again."""
 
 GaveUp = Callable[[], bool]
-"""`Presence.gave_up` of a request's client, or a combination of those for a batch."""
+"""`Presence.gave_up` of a request's client, or a combination of those for a program batch."""
 
 
 def never_gives_up() -> bool:

@@ -40,8 +40,8 @@ class Pressure(Protocol):
 
 
 def retry_delay_ms(pressure: Pressure, failure: Failure, waited_ms: float, attempt_ms: float) -> int:
-    """Return the delay before a request, command or batch without a deadline is sent again, or 0 if it must fail.
-    All its attempts have taken `waited_ms`, and the last one `attempt_ms`."""
+    """Return the delay before a request, command or program batch without a deadline is sent again, or 0 if it must
+    fail. All its attempts have taken `waited_ms`, and the last one `attempt_ms`."""
     if waited_ms >= COMMAND_WAIT_MS_MAX or not pressure.is_transient(failure, attempt_ms):
         return 0
     return failure.retry_after_ms or _RETRY_DELAY_DEFAULT_MS

@@ -1,4 +1,4 @@
-"""Runs a MULTI, a script or pipelined commands atomically on one always-writable key.
+"""Runs a key transaction: a MULTI, a script or pipelined commands on one always-writable key, atomically.
 
 They run here, on a copy of the key, like any transaction. The key's coordinator supplies the copy, and stores their
 changes as one write if the key has not changed since (`node.available.merging.key_transactions`). Otherwise they run
@@ -47,9 +47,9 @@ async def atomically_on_key[S: Session, T](
     """Run `body`, which may use only `key`. It may run several times. If it raises, its writes are undone."""
 
     def start(reply: Callable[[T | Failure], None]) -> None:
-        batch = _KeyTransaction([Transaction(session, {key: None}, body, reply)], {}, alone=access is Access.READ)
-        batch.access = access
-        batch.start()
+        transaction = _KeyTransaction([Transaction(session, {key: None}, body, reply)], {}, alone=access is Access.READ)
+        transaction.access = access
+        transaction.start()
 
     outcome: T | Failure = await steps.Wait(start)
     if isinstance(outcome, Failure):

@@ -1,8 +1,8 @@
 """Runs transactions optimistically: read the keys, run the body on copies, commit, and repeat after a lost race.
 
-Transactions of one node that wait for the same keys form a batch. If all their keys are in one replica group, sharing
-one key is enough. A batch's transactions run one after the other in one workspace, so a key that many clients change
-takes one write for all of them.
+Transactions of one node that wait for the same keys form a commit group. If all their keys are in one replica group,
+sharing one key is enough. A commit group's transactions run one after the other in one workspace, so a key that many
+clients change takes one write for all of them.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
@@ -40,7 +40,7 @@ keys, which is usually enough. A long-running script gets only three attempts, s
 earlier."""
 _GET_RETRIES_MAX: Final = 20
 _SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
-"""The most keys in a batch that combines transactions on different keys. It is low enough that the batch can still
+"""The most keys in a commit group that combines transactions on different keys. It is low enough that it can still
 start from this node's local copies."""
 
 
@@ -135,15 +135,15 @@ class CommitGroup:
         self._transactions = transactions
         self._watched = watched
         self._must_run_alone = alone or bool(watched)
-        """True if no other transaction may join this batch."""
+        """True if no other transaction may join this commit group."""
         self._declared_keys = tuple(dict.fromkeys([*[key for one in transactions for key in one.keys], *watched]))
         self._keys = list(self._declared_keys)
         """The keys to read: the declared ones, and any others that a body has used."""
         self._was_shared = False
-        """True if the batch began with several transactions, so that a refusal may be the fault of any of them."""
+        """True if the group began with several transactions, so that a refusal may be the fault of any of them."""
         self._listings: dict[Hashable, list[bytes]] = {}
         self._preparation = Preparation()
-        # The batch serves several users. The session of each body checks that user's rights.
+        # The commit group serves several users. The session of each body checks that user's rights.
         self._session = transactions[0].session.fork()
         self._session.account = ADMIN_ACCOUNT
         self._database = self._session.database
@@ -156,7 +156,7 @@ class CommitGroup:
         self._last_run_ms = 0.0
         """How long the latest run of the bodies has taken."""
         self._reads_began_ms = 0.0
-        """When the batch last began to read all its keys."""
+        """When the commit group last began to read all its keys."""
 
     def start(self) -> None:
         if not self._must_run_alone:
@@ -164,18 +164,18 @@ class CommitGroup:
             if waiting is not None and len(waiting) < limits.ISOLATED_TOGETHER_MAX:
                 waiting += self._transactions
                 return
-            if self._database.batch_waiting_for_key and self._try_join_waiting_batch():
+            if self._database.commit_group_by_key and self._try_join_waiting_group():
                 return
             self._database.waiting[self._declared_keys] = self._transactions
         self._database.locks.acquire(
             self._declared_keys[: limits.ISOLATED_KEYS_MAX], lambda _: steps.run(self._run(), self._finish)
         )
         if self._database.waiting.get(self._declared_keys) is self._transactions and len(self._keys) < _SHARED_KEYS_MAX:
-            self._database.batch_waiting_for_key.update(dict.fromkeys(self._declared_keys, self))
+            self._database.commit_group_by_key.update(dict.fromkeys(self._declared_keys, self))
 
-    def _try_join_waiting_batch(self) -> bool:
-        """Join a waiting batch that shares a key with this one, if together they still commit in one round."""
-        waiting_for, transactions = self._database.batch_waiting_for_key, self._session.store.transactions()
+    def _try_join_waiting_group(self) -> bool:
+        """Join a waiting commit group that shares a key with this one, if together they still commit in one round."""
+        waiting_for, transactions = self._database.commit_group_by_key, self._session.store.transactions()
         other = next((waiting_for[key] for key in self._declared_keys if key in waiting_for), None)
         if other is None or len(other._transactions) + len(self._transactions) > limits.ISOLATED_TOGETHER_MAX:
             return False
@@ -189,12 +189,12 @@ class CommitGroup:
         return True
 
     async def _run(self) -> list[Any] | Failure:
-        # Close the batch: a transaction that joined after the reads could miss a write that its client has seen.
+        # Close the group: a transaction that joined after the reads could miss a write that its client has seen.
         if self._database.waiting.get(self._declared_keys) is self._transactions:
             del self._database.waiting[self._declared_keys]
-        for key in self._declared_keys if self._database.batch_waiting_for_key else ():
-            if self._database.batch_waiting_for_key.get(key) is self:
-                del self._database.batch_waiting_for_key[key]
+        for key in self._declared_keys if self._database.commit_group_by_key else ():
+            if self._database.commit_group_by_key.get(key) is self:
+                del self._database.commit_group_by_key[key]
         self._was_shared = len(self._transactions) > 1
         self._session.adjust(resolve_ms=max([one.session.settings.resolve_ms for one in self._transactions]))
         if self._was_shared:
@@ -301,7 +301,7 @@ class CommitGroup:
         return self._database.clock.monotonic_ms() - self._reads_began_ms < _KEEP_READS_MS
 
     async def _read_missing_keys(self, reads: dict[Key, GetResult]) -> None:
-        """Read the batch's keys that are missing from `reads`, and add them to it."""
+        """Read the commit group's keys that are missing from `reads`, and add them to it."""
 
         async def read(key: Key) -> GetResult:
             if key in unreserved:
@@ -407,13 +407,13 @@ class CommitGroup:
         return True
 
     async def _run_bodies(self, workspace: Workspace) -> list[Any]:
-        """Run the bodies, and return their outcomes. If that takes too long, the remaining ones move to a new batch."""
+        """Run the bodies, and return their outcomes. If that takes too long, the remaining ones move to a new group."""
         clock = self._database.clock
         outcomes: list[Any] = []
         began_ms = clock.monotonic_ms()
         for transaction in self._transactions:
             if outcomes and clock.monotonic_ms() > began_ms + limits.ISOLATED_STEP_MS:
-                self._move_to_new_batch(self._transactions[len(outcomes) :])
+                self._move_to_new_group(self._transactions[len(outcomes) :])
                 del self._transactions[len(outcomes) :]
                 break
             if self._was_shared and transaction.session.gave_up() and not transaction.session.has_written:
@@ -451,7 +451,7 @@ class CommitGroup:
                     self._reply(transaction, outcome)
             elif self._was_shared and self._may_succeed_alone(outcomes):
                 for transaction in self._transactions:
-                    self._move_to_new_batch([transaction], alone=True)
+                    self._move_to_new_group([transaction], alone=True)
             else:
                 for transaction in self._transactions:
                     self._reply(transaction, outcomes)
@@ -459,7 +459,7 @@ class CommitGroup:
             self._database.locks.release(self._declared_keys[: limits.ISOLATED_KEYS_MAX])
 
     def _may_succeed_alone(self, failure: Failure) -> bool:
-        """True if the batch was refused for a reason, such as its size, that need not apply to each transaction."""
+        """True if the group was refused for a reason, such as its size, that need not apply to each transaction."""
         return failure.kind in ("caller", "wrong type")
 
     def _resolve_late(self, in_doubt: InDoubtCommit, unknown: Failure) -> None:
@@ -499,12 +499,12 @@ class CommitGroup:
         self._database.store.count("transaction_aborts" if failed else "transaction_commits")
         transaction.reply(outcome)
 
-    def _move_to_new_batch(self, transactions: list[Transaction], alone: bool = False) -> None:
-        """Move transactions to a new batch. It starts with only their declared keys, because keys that other
+    def _move_to_new_group(self, transactions: list[Transaction], alone: bool = False) -> None:
+        """Move transactions to a new commit group. It starts with only their declared keys, because keys that other
         transactions have used would count against its limits."""
-        batch = type(self)(transactions, {}, alone)
-        batch._began_ms = self._began_ms
-        batch.start()
+        group = type(self)(transactions, {}, alone)
+        group._began_ms = self._began_ms
+        group.start()
 
     def _charge_memory(self, size: int) -> None:
         self._held_bytes += size

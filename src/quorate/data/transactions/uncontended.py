@@ -1,4 +1,4 @@
-"""A first attempt at a small transaction, without the runner's batches and workspace.
+"""A first attempt at a small transaction, without the runner's commit groups and workspace.
 
 It suits a caller that computes whole new values from the old ones, such as an update of an item. With one key, the
 commit is one conditional put. The attempt reads and commits as the runner does (`attempts`), so it gives the same

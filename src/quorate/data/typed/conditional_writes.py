@@ -42,7 +42,7 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
 
     If a condition has a key's context, a put that names no TTL keeps the key's.
     """
-    # Sort the keys, so that transactions on the same keys have equal lists, and the runner can batch them.
+    # Sort the keys, so that transactions on the same keys have equal lists, and can share a commit group.
     keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
     if len(keys) > ISOLATED_KEYS_MAX:
         raise CallerError(
@@ -104,7 +104,7 @@ async def _is_condition_met(inside: Session, condition: Condition) -> bool:
 
 
 def _result_as_read(inside: Session, key: Key) -> GetResult:
-    """Return the key as it was read, without the writes of earlier transactions in the batch. Those writes have no
-    valid context until they commit."""
+    """Return the key as it was read, without the writes of earlier transactions in its commit group. Those writes have
+    no valid context until they commit."""
     assert inside.workspace is not None, "a transaction has a workspace"
     return inside.workspace.reads[key]

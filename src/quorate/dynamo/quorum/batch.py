@@ -1,6 +1,6 @@
-"""A *batch*: the gets, or the puts, that one iteration of the event loop sends to one peer.
+"""The state that peer batches of gets and of puts share.
 
-A put joins one batch for each other replica of its key. Batching by peer needs far fewer messages than batching by
+A put joins one peer batch for each other replica of its key. Batching by peer needs far fewer messages than batching by
 preference list, because there are many more lists than peers.
 
 Batches handle only the usual case, in which the replicas confirm a request in time. In any other case the request is

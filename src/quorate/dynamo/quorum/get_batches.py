@@ -1,4 +1,4 @@
-"""Batches of gets with R=2: this node reads its own records, and one other replica confirms their digests.
+"""Peer batches of gets with R=2: this node reads its own records, and one other replica confirms their digests.
 
 Where possible, all gets in one iteration of the event loop go to the same replica, which saves messages. The
 next iteration prefers another replica, to spread the load.

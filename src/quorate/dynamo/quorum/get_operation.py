@@ -157,7 +157,7 @@ class GetOperation:
                 self._send_read(member, self.is_far)
 
     def take_over(self, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
-        """Continue a batched get on its own. The batch has read `body` locally, and has asked `member`."""
+        """Continue a batched get on its own. The peer batch has read `body` locally, and has asked `member`."""
         self.id = self.parts.peers.requests.add(self)
         self.version = version
         self.reply = reply

@@ -1,4 +1,4 @@
-"""The messages of gets and puts between nodes. *Elements* are the members of a collection or the parts of a counter."""
+"""The messages of gets and puts between nodes."""
 
 from typing import Annotated
 

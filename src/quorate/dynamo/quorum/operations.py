@@ -1,4 +1,4 @@
-"""Creates the operations that run single gets and puts, for the coordinator and for its batches."""
+"""Creates the operations that run single gets and puts, for the coordinator and for its peer batches."""
 
 from collections.abc import Callable
 from typing import Any, Final

@@ -33,8 +33,8 @@ class RequestOutcomes:
         self._reported_timeouts: list[int] | None = None
 
     def split_off(self, weight: int) -> RequestOutcomes:
-        """Return a separate `RequestOutcomes` for a request that leaves its batch. `weight` is that request's share of
-        the latency sample, which the batch no longer counts."""
+        """Return a separate `RequestOutcomes` for a request that leaves its peer batch. `weight` is that request's
+        share of the latency sample, which the batch no longer counts."""
         self.weight -= weight
         own = RequestOutcomes(self._parts, self._is_read, weight)
         own.started_ms = self.started_ms

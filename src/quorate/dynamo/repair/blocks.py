@@ -1,4 +1,4 @@
-"""Stores a block of records from another node, with one look-up, one batch and one fsync.
+"""Stores a block of records from another node, with one look-up, one write batch and one fsync.
 
 A record is stored unchanged if its key is absent here, and `Storage.queue_new` accepts it.
 All other records go through `Storage.merge`, a few in each step.

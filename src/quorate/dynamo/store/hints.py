@@ -117,7 +117,7 @@ class HintStore:
         return DecodedHint(Hint(new.hint.flags, actor, encode_record(record)), record)
 
     def _on_accepted(self, key: bytes, old: DecodedHint | None, new: DecodedHint) -> None:
-        """Called before `new` is queued, so that a subclass can add writes to the same batch."""
+        """Called before `new` is queued, so that a subclass can add writes to the same write batch."""
 
     def remove_if_unchanged(self, stored_key: bytes, stored: bytes) -> bool:
         """Remove a hint if its bytes still equal `stored`. Returns False if the hint has changed or is gone."""

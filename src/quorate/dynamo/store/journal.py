@@ -1,6 +1,6 @@
 """The journal of changes to the Merkle trees. With it, neither a restart nor a repair has to read all records.
 
-Each commit batch includes one journal row, which lists the batch's keys and how their digests changed. At startup, the
+Each write batch includes one journal row, which lists the batch's keys and how their digests changed. At startup, the
 node replays these rows onto the last checkpoint of the trees (`replica.saved_trees`). A checkpoint deletes the rows,
 but keeps each partition's changed keys in lists called *segments*. Anti-entropy looks there first for differences
 (`dynamo.repair.recent_changes`), but does not rely on the lists being complete.
@@ -48,7 +48,7 @@ def _segment_key(partition: int, number: int) -> bytes:
 
 
 def has_whole_batches(engine: Engine) -> bool:
-    """False if the store may have been salvaged after damage. Salvaging can lose part of a commit batch, which a crash
+    """False if the store may have been salvaged after damage. Salvaging can lose part of a write batch, which a crash
     cannot."""
     return engine.report.clean or engine.report.witness != Witness.DISAGREES
 
@@ -80,7 +80,7 @@ class Journal:
         """Called with a partition after a change that no row describes. Its checkpoint must be queued now."""
 
     def start(self, request_checkpoint: Callable[[], None]) -> None:
-        """Add a journal row to each commit batch from now on. A node that never saves its trees does not call this."""
+        """Add a journal row to each write batch from now on. A node that never saves its trees does not call this."""
         self._request_checkpoint = request_checkpoint
         self._commits.journal_row = self.take_row
 

@@ -1,8 +1,7 @@
 """Actors: the ids under which a node appears in version vectors.
 
 Each write is identified by its *dot*: (actor, counter). A node that has lost a record would count from 1 again and
-repeat a dot, so it must then write as a new actor. An actor is a member's number and an *epoch*, a number that only
-grows.
+repeat a dot, so it must then write as a new actor. An actor is a member's number and an actor epoch.
 
 Beside each record, the store keeps a *marker*, which is one of this node's actors. The record is known to include every
 write to the key by that actor and by the node's later ones, so a put may reuse those actors. A put instead creates

@@ -1,4 +1,4 @@
-"""Keeps the epoch counter on disk. Each *epoch* gives this node a new id, or *actor*, in version vectors (`actor`).
+"""Keeps the counter of actor epochs on disk (`actor`).
 
 No epoch may be used twice, even after a crash or a restore from an old copy of the data directory. So the store
 reserves a block of epochs with an fsync before it uses the first, and resumes above that block's end, the *ceiling*. An

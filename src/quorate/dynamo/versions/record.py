@@ -3,7 +3,7 @@
 Invariants:
 - Siblings are sorted by dot (actor, counter), the clock covers them, and no two share an actor, except in data from the
   first release (`aliases`). `decode_record` refuses other records.
-- A sibling is the latest write of its actor, unless the key has or had *elements*: parts of a collection or counter.
+- A sibling is the latest write of its actor, unless the key has or had elements.
 - The encoding is canonical: equal records have equal bytes, so replicas can compare hashes of the bytes.
 """
 

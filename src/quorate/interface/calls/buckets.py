@@ -1,7 +1,7 @@
 """The calls that list, configure, index, delete and replace buckets.
 
-A bucket's *epoch* is one generation of its contents. A load fills a *staged* epoch while clients still use the live
-one, and then swaps the two. `force` goes ahead even if unreachable members could acknowledge writes on their own.
+A load fills a *staged* bucket epoch while clients still use the live one, and then swaps the two. `force` goes ahead
+even if unreachable members could acknowledge writes on their own.
 """
 
 from typing import Annotated, Final, get_args

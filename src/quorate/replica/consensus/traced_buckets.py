@@ -1,7 +1,7 @@
 """Notes the buckets in which this node has stored a *trace*, the flag that multi-key transactions leave
 (`values.transactions.traces`).
 
-A bucket's note is written in the same batch as its first record with a trace. It stays until the whole bucket is
+A bucket's note is written in the same write batch as its first record with a trace. It stays until the whole bucket is
 dropped (`metadata.bucket_epochs`). So it outlives tombstones, and `quorate force` needs no scan.
 """
 

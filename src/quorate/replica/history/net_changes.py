@@ -1,4 +1,4 @@
-"""Reduces a store's batches to the net changes between its marks: the last value of each row that was written.
+"""Reduces a store's write batches to the net changes between its marks: the last value of each row that was written.
 
 If batches are lost, the changes up to the next run are discarded. No restore could use them, and each backup begins a
 run.

@@ -14,7 +14,7 @@ from quorate.replica.consensus.tail_store import PREFIX as TAIL_PREFIX
 from quorate.storage.documents import strip_checksum
 
 MARK_KEY: Final = b"\xffhistory mark"
-"""The latest `Mark`. It is the last row of its batch."""
+"""The latest `Mark`. It is the last row of its write batch."""
 RING_KEY: Final = b"\xffhistory ring"
 """The `RingRow`, which is written with the first mark after it has changed. So are the next two."""
 TRACES_KEY: Final = b"\xffhistory traces"

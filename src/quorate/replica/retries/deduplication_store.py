@@ -2,7 +2,7 @@
 not bring its value back (`deduplication`).
 
 It also lists the keys with *in-doubt attempts*: retries whose write may have been replaced. Both are rows of the META
-space, written in the same batch as their record.
+space, written in the same write batch as their record.
 """
 
 import struct

@@ -1,7 +1,7 @@
 """Keeps a `Tally` for each bucket in each partition exact on every write.
 
-Tallies are saved with the hash trees (`replica.saved_trees`), and each change is in the journal row of its batch. If a
-partition's tallies are missing or in doubt, `recount` reads its records. Meanwhile, a write is counted only if the
+Tallies are saved with the hash trees (`replica.saved_trees`), and each change is in the journal row of its write batch.
+If a partition's tallies are missing or in doubt, `recount` reads its records. Meanwhile, a write is counted only if the
 recount has passed its key.
 
 Redis keys such as `<uuid>:lock` make a bucket each. So beyond `TALLIES_MAX`, a partition's further buckets share one

@@ -3,8 +3,8 @@
     "due key "    storage key          the next sweep examines this key
     "due timer "  time  storage key    the key becomes due when the collector's horizon reaches this time
 
-A write makes its key due in the same batch, unless the write stores one plain value without a TTL. The rows need not be
-exact. A needless row only costs a read, and the scrub (a slow scan of all records) adds any row that is missing.
+A write makes its key due in the same write batch, unless the write stores one plain value without a TTL. The rows need
+not be exact. A needless row only costs a read, and the scrub (a slow scan of all records) adds any row that is missing.
 """
 
 from collections.abc import Callable

@@ -2,8 +2,8 @@
 
     "expires "  Unix time  storage key
 
-A write adds its row in the same batch, and removes none. An outdated row only costs a read, and the scrub adds any row
-that is missing. Keys without a TTL have no rows.
+A write adds its row in the same write batch, and removes none. An outdated row only costs a read, and the scrub adds
+any row that is missing. Keys without a TTL have no rows.
 
 Times are rounded, so that a key whose TTL is renewed with every request has few rows. A distant time is rounded down
 coarsely: a TTL of a day may be examined after 21 hours, which sets a more exact timer for the remaining three.

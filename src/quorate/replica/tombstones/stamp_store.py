@@ -1,6 +1,6 @@
 """Stores *stamps*, which record the latest removal of tombstones in each partition (`replica.tombstones.stamps`).
 
-Each partition has one document in the META space, written in the same batch as the data. A damaged one counts as
+Each partition has one document in the META space, written in the same write batch as the data. A damaged one counts as
 absent, which at worst causes an unnecessary comparison of that partition.
 """
 

@@ -1,7 +1,7 @@
 """Reads the members of a collection by name or by position, whether it is stored in one record or in pages.
 
-Each name begins with a byte that gives the collection's type. An *element* is one version of a member, so after
-concurrent writes a member may have several.
+Each name begins with a byte that gives the collection's type. After concurrent writes, a member may have several
+elements.
 """
 
 from bisect import bisect_left

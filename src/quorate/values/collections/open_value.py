@@ -1,7 +1,7 @@
 """An *open value* is a collection or counter of a `conflicts=none` bucket, in the form in which commands use it.
 
-All changes to it become one version of the key. For example, a batch with HSET, HINCRBY, EXPIRE and HGET opens the
-hash once, and builds one record at its end. A large collection is never loaded whole (`edited_pages`).
+All changes to it become one version of the key. For example, a program batch with HSET, HINCRBY, EXPIRE and HGET opens
+the hash once, and builds one record at its end. A large collection is never loaded whole (`edited_pages`).
 
 A single change gives the same record as the code for concurrent versions (`partial_records.RecordWrite`), and a
 property test compares them. That code also takes what is rare here: long writes, increments of scores, TTLs of fields,

@@ -1,9 +1,8 @@
 """Builds the new record after an *event*: one write to a counter or collection. `values.crdt.writes` applies the
 event's commands.
 
-An *epoch* is one life of the key, from creation to expiry. The values of expired epochs may stay in the record, because
-another node may have extended their TTL. A *boundary* is an element that separates two epochs
-(`values.expiry.key_epochs`).
+The values of expired key epochs may stay in the record, because another node may have extended their TTL. A
+*boundary* is an element that separates two epochs (`values.expiry.key_epochs`).
 
 A *shard* is one actor's part of a counter, and an *observed reset* records how much of it was removed
 (`values.crdt.sums`). A *read-and-reset* is a GETSET of a counter. A *patch* is an APPEND or SETRANGE. A sibling's

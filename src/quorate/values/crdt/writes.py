@@ -1,4 +1,4 @@
-"""Applies changes to a key's *elements* (its fields, members or counter), and computes their results, or *outcomes*.
+"""Applies changes to a key's elements, and computes their results, or *outcomes*.
 
 The requests that were queued for one key are applied in order, and become one write, or *event* (`values.crdt.events`).
 A *shard* is one actor's part of a counter, and an *observed reset* records how much of it was removed

@@ -1,4 +1,4 @@
-"""A typed value is a set of named *elements* in its key's record: fields, members or counter shards.
+"""A typed value is a set of named elements in its key's record.
 
 Each element has a dot, like a sibling. Read `elements` first, then `merge`. `changes` lists what a write may request.
 

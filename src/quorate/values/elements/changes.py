@@ -1,5 +1,4 @@
-"""The operations that a write can request on a key's *elements*: its fields, members or counter
-(`values.elements.elements`).
+"""The operations that a write can request on a key's elements (`values.elements.elements`).
 
 An *outcome* is an operation's result. See also `values.crdt.writes`. A *move* is a RENAME or SMOVE of
 always-writable keys, which only nodes of 0.17.0 still send.

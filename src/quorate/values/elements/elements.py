@@ -1,8 +1,7 @@
 """Reads hashes, lists, sets, sorted sets, counters and HyperLogLogs from the elements of a record.
 
-A typed value is a set of named *elements*, such as the fields of a hash or the members of a set. An *event* is one
-write: it adds a version to each element that it changes. `values.elements.merge` merges the elements of two replicas
-without knowing their types. This module interprets the result:
+An *event* is one write: it adds a version to each element that it changes. `values.elements.merge` merges the
+elements of two replicas without knowing their types. This module interprets the result:
 
 - Of concurrent assignments to an element, readers see the latest. A set contains a member as long as any version of it
   remains, so a concurrent add wins over a remove.

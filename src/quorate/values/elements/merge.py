@@ -1,4 +1,4 @@
-"""Merges the *elements* (fields, members, counters) of two records, applying dotted version vectors to each element.
+"""Merges the elements of two records, applying dotted version vectors to each element.
 
 A version of an element survives if the other record also holds it, or has not seen the event that wrote it. So a
 removed element stays removed without a tombstone as long as the record exists, and a concurrent write of it survives.

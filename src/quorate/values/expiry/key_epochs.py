@@ -1,7 +1,7 @@
-"""Decides which elements of a collection or counter are alive: those of the key's current epoch.
+"""Decides which elements of a collection or counter are alive: those of the current key epoch.
 
-A *key epoch* lasts from the write that creates a key until the key expires. A later write begins the next epoch. It
-leaves the old elements in the record, because the other side of a partition may have extended their TTL.
+A write after the key's expiry begins the next epoch. It leaves the old elements in the record, because the other
+side of a partition may have extended their TTL.
 
 The record holds *intervals*, each stating that the epoch that began at `since` ends at `expiry_ms`. Intervals come from
 three sources. Each string has its own expiry. Commands such as EXPIRE and PERSIST write the element `EXPIRY`. Every

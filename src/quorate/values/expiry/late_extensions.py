@@ -4,8 +4,7 @@ These are values that have only just expired, and values that the key held when 
 take too much room, the write keeps only the strings for which hinted handoff may still deliver an extension. If those
 are still too many, the write is refused.
 
-A *key epoch* is one life of a key, from creation to expiry. A *boundary* is a marker in the record that separates two
-epochs (`key_epochs`).
+A *boundary* is a marker in the record that separates two key epochs (`key_epochs`).
 """
 
 from bisect import bisect_left

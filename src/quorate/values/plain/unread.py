@@ -5,9 +5,9 @@ These values may still be live: another region, or the other side of a partition
 For strings, the context names their writers (`Context.unread`), and the put lowers its clock so that it does not cover
 them.
 
-For the *elements* of a counter or collection, a lower clock would also spare the same writers' live elements. So
-`Context.since` says when the key's current life, or *key epoch*, began. The put keeps everything older, and separates
-it from the new value with a *boundary* element (`values.expiry.key_epochs`).
+For the elements of a counter or collection, a lower clock would also spare the same writers' live elements. So
+`Context.since` says when the current key epoch began. The put keeps everything older, and separates it from the new
+value with a *boundary* element (`values.expiry.key_epochs`).
 """
 
 from bisect import bisect_left

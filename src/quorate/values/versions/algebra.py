@@ -1,6 +1,6 @@
 """Merges and updates records. It adds three things to `dynamo.versions.dotted_version_vectors`:
 
-- The members of collections (*elements*) merge beside the siblings (`values.elements.merge`).
+- Elements merge beside the siblings (`values.elements.merge`).
 - Several *attempts* at one write, such as retries, count as one. A write that replaces one of them *ends* them all, by
   listing their operation id in `Sibling.ended` (`values.versions.attempts`).
 - A string's TTL can change without a new version, so the change never brings back an overwritten value. The later

@@ -1,4 +1,4 @@
-"""A model of batches: how one node sends its connections' commands to the leaders of `conflicts=none` keys.
+"""A model of program batches: how one node sends its connections' commands to the leaders of `conflicts=none` keys.
 
 `protocol` is the specification: read it first. `search` checks every state that a small scenario can reach, and `bugs`
 removes one rule at a time to show that the rule is needed and that the search notices.

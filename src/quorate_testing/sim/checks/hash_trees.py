@@ -1,8 +1,8 @@
 """The hash-trees check: every hash tree that a node reports as ready matches its records, as do its sizes.
 
 The check runs between two iterations of the loop, when a node's records are those on its disk plus those queued for its
-next batch. A damaged record counts as absent once the node has noticed the damage. Until then, its partition is not
-checked.
+next write batch. A damaged record counts as absent once the node has noticed the damage. Until then, its partition is
+not checked.
 """
 
 from quorate.base.errors import DamagedRecord

@@ -1,8 +1,8 @@
 """A simulated disk, and a storage engine that loses unsynced writes in a power cut.
 
-The disk outlives processes. It applies each batch immediately, and keeps an undo log of unsynced batches. A killed
-process loses nothing, because the operating system has its writes. A power cut keeps all synced batches and a prefix of
-the rest, as a write-ahead log with checksums does. A wiped disk is empty.
+The disk outlives processes. It applies each write batch immediately, and keeps an undo log of unsynced batches. A
+killed process loses nothing, because the operating system has its writes. A power cut keeps all synced batches and a
+prefix of the rest, as a write-ahead log with checksums does. A wiped disk is empty.
 
 A disk can fail (`fail_with`): reads, writes or syncs then raise errors. The engine reacts as RocksDB does. After a
 failed write or sync it refuses both until it is reopened, and the failed write may or may not be stored.

@@ -23,7 +23,7 @@ from quorate_testing.sim.one_key.sides import NOT_MISSING, REPLACED
 HEALTHY: Final = SimOptions(workload="one-key", seconds=3, nodes=3, regions=1, faults=())
 FAULTY: Final = SimOptions(workload="one-key", seconds=6)
 PARTITIONED: Final = SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",))
-WHY_THESE_OPTIONS: Final = "only this workload races batches on one always-writable key"
+WHY_THESE_OPTIONS: Final = "only this workload races key transactions"
 
 
 @mutant("A MULTI on one key runs command by command.", (ALL_OR_NOTHING, COLLECTED), HEALTHY, WHY_THESE_OPTIONS)
@@ -34,7 +34,7 @@ def a_multi_on_one_key_interleaves(patches: Patches) -> None:
     patches.replace(exec_plans, "_plan_on_one_key", plan_each_command_alone)
 
 
-@mutant("A batch commits although its key has changed.", (COLLECTED, SERIAL_SCRIPTS), FAULTY, WHY_THESE_OPTIONS)
+@mutant("A key transaction commits on a changed key.", (COLLECTED, SERIAL_SCRIPTS), FAULTY, WHY_THESE_OPTIONS)
 def a_batch_trusts_its_hold(patches: Patches) -> None:
     for module in key_transactions, one_key:
         patches.replace(module, "state_of", lambda found: KeyState(EMPTY_CONTEXT, None))
@@ -42,7 +42,7 @@ def a_batch_trusts_its_hold(patches: Patches) -> None:
 
 
 @mutant(
-    "Fallbacks serve a batch whose last change removes nothing.",
+    "Fallbacks serve a key transaction whose last change removes nothing.",
     (REPLACED, NOT_MISSING),
     PARTITIONED,
     WHY_THESE_OPTIONS,

@@ -79,7 +79,7 @@ def digests_that_differ_are_not_looked_into(patches: Patches) -> None:
 
 
 @mutant(
-    "A replica confirms every digest in a batch of reads.",
+    "A replica confirms every digest in a peer batch of reads.",
     (Check.STALE_READ, Check.HANDOVER),
     _WITH_SLOW_LINKS,
     _WHY_SLOW_LINKS,

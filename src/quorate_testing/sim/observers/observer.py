@@ -187,8 +187,8 @@ def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:
     """Return a clock that the coordinator of `dot` had certainly seen: the events that `record` covers, but does not
     hold as siblings.
 
-    The disk's previous record cannot be used instead, because it lacks the events that were stored in the same batch.
-    Siblings do not count, because they may have arrived after `dot`.
+    The disk's previous record cannot be used instead, because it lacks the events that were stored in the same write
+    batch. Siblings do not count, because they may have arrived after `dot`.
     """
     seen = dict(record.clock)
     seen[dot[0]] = dot[1] - 1

@@ -1,6 +1,6 @@
 """The clients of the one-key workload.
 
-Writers add to a hash, and collectors take all of it with HGETALL and DEL. A batch of a writer sets two fields of its
+Writers add to a hash, and collectors take all of it with HGETALL and DEL. A writer's transaction sets two fields of its
 own, and increments a field that all share. Other clients draw numbers from a string, with a script that reads and then
 sets it. Hashes are used only briefly, because a collector whose outcome is unknown excuses every loss in its hash.
 Between these turns, clients probe the sides of partitions (`sides`).
@@ -47,7 +47,7 @@ def _outcome_of(reply: object) -> Outcome:
     return OK if not isinstance(reply, Error) else FAILED if reply is NOT_DONE else UNKNOWN
 
 
-def _as_batch(rng: SeededRng, commands: list[Words]) -> list[Words]:
+def _as_transaction(rng: SeededRng, commands: list[Words]) -> list[Words]:
     if rng.chance(0.6):
         return [["MULTI"], *commands, ["EXEC"]]
     return [["EVAL", SCRIPT, "1", commands[0][1], *[" ".join([name, "1", *rest]) for name, _, *rest in commands]]]
@@ -116,7 +116,7 @@ class OneKeyClients(Bursts):
             tally.writes[name] = _outcome_of(replies[-1])
             tally.acknowledged_total += tally.writes[name] == OK
 
-        self._send("write", number, _as_batch(rng, commands), answered, done)
+        self._send("write", number, _as_transaction(rng, commands), answered, done)
 
     def _collect(self, number: int, rng: SeededRng, key: str, done: Callable[[object], None]) -> None:
         def answered(replies: list[Any]) -> None:
@@ -126,7 +126,7 @@ class OneKeyClients(Bursts):
             elif reply is not NOT_DONE:
                 self._tallies[key].has_unknown_collector = True
 
-        self._send("collect", number, _as_batch(rng, [["HGETALL", key], ["DEL", key]]), answered, done)
+        self._send("collect", number, _as_transaction(rng, [["HGETALL", key], ["DEL", key]]), answered, done)
 
     def _draw_number(self, number: int, rng: SeededRng, key: str, done: Callable[[object], None]) -> None:
         def answered(replies: list[Any]) -> None:
@@ -140,7 +140,7 @@ class OneKeyClients(Bursts):
         for name in dict.fromkeys([field[:-2] for field in fields]):
             tally.seen_writes.add(name)
             if (found := (fields.get(f"{name}-a"), fields.get(f"{name}-b"))) != ("1", "1"):
-                self.table.report_violation(ALL_OR_NOTHING, f"{key} has {found} of the batch {name}")
+                self.table.report_violation(ALL_OR_NOTHING, f"{key} has {found} of the transaction {name}")
 
     def _send(
         self,
@@ -188,12 +188,12 @@ class OneKeyClients(Bursts):
         report = self.table.report_violation
         for key, tally in self._tallies.items():
             if done := [name for name, end in tally.writes.items() if end == FAILED and name in tally.seen_writes]:
-                report(ALL_OR_NOTHING, f"{key} has had the refused batches {done}")
+                report(ALL_OR_NOTHING, f"{key} has had the refused transactions {done}")
             if tally.has_unknown_collector:
                 continue
             self.table.count("hashes judged")
             if lost := [name for name, end in tally.writes.items() if end == OK and name not in tally.seen_writes]:
-                report(COLLECTED, f"{key} has lost the batches {lost}")
+                report(COLLECTED, f"{key} has lost the transactions {lost}")
             # Without a majority, two collectors may take the same counts.
             if tally.seen_total < tally.acknowledged_total:
                 report(COLLECTED, f"{key} has yielded {tally.seen_total} of {tally.acknowledged_total} counts")

@@ -110,7 +110,7 @@ def test_a_script_stops_only_if_it_cannot_write(monkeypatch):
     assert node.client().call("GET", "n") == b"%d" % KEYS
 
 
-def test_a_script_that_is_abandoned_while_it_is_queued_stops_and_spares_its_batch(monkeypatch):
+def test_a_script_that_is_abandoned_while_it_is_queued_stops_and_spares_its_commit_group(monkeypatch):
     node = SlowListings(monkeypatch)
     script = "return #redis.call('KEYS', ARGV[1])"
     _, leaving, patient = [node.start(("EVAL_RO", script, 1, "k", pattern)) for pattern in ("*", "b:*", "*9")]

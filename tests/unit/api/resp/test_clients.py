@@ -13,10 +13,10 @@ def list_clients(client, *options):
 
 def test_client_list_shows_the_state_of_each_client():
     clients = Clients()
-    admin, subscriber, waiter, batch = [clients.client() for _ in range(4)]
+    admin, subscriber, waiter, in_multi = [clients.client() for _ in range(4)]
     subscriber.together(("CLIENT", "SETINFO", "LIB-NAME", "my lib\n"), ("PSUBSCRIBE", "a*", "b*"))
     waiter.together(("SELECT", 3), ("BLPOP", "q", 0))
-    batch.together(("MULTI",), ("PING",))
+    in_multi.together(("MULTI",), ("PING",))
     shown = [(one["flags"], one["db"], one["psub"], one["multi"], one["cmd"]) for one in list_clients(admin)[1:]]
     assert shown == [("P", "0", "2", "-1", "NULL"), ("b", "3", "0", "-1", "blpop"), ("x", "0", "0", "1", "NULL")]
     assert [one["lib-name"] for one in list_clients(admin, "TYPE", "pubsub")] == ["my_lib_"]

@@ -11,8 +11,8 @@ from tests.support.scenarios.isolated_sessions import Clients
 def test_other_clients_see_no_intermediate_value_of_a_key_during_a_transaction() -> None:
     clients = Clients(3)
     client, other = clients.client(1), clients.client(2)
-    batch = (("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXPIRE", "k", 100), ("GET", "k"), ("EXEC",))
-    client.send(*batch)
+    queued = (("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXPIRE", "k", 100), ("GET", "k"), ("EXEC",))
+    client.send(*queued)
     seen = []
     for _ in range(30):
         other.send(("GET", "k"))
@@ -73,8 +73,8 @@ def test_concurrent_transactions_of_several_nodes_all_take_effect() -> None:
 
 def test_exec_keeps_the_reply_order_when_some_commands_run_after_the_transaction() -> None:
     client = Clients().client()
-    batch = (("SET", "k", 1), ("PING",), ("INCR", "k"), ("SET", "l", 5), ("PUBLISH", "news", "x"), ("GET", "k"))
-    assert client.together(("MULTI",), *batch, ("EXEC",), ("GET", "l"))[-2:] == [
+    queued = (("SET", "k", 1), ("PING",), ("INCR", "k"), ("SET", "l", 5), ("PUBLISH", "news", "x"), ("GET", "k"))
+    assert client.together(("MULTI",), *queued, ("EXEC",), ("GET", "l"))[-2:] == [
         [b"OK", b"PONG", 2, b"OK", 0, b"2"], b"5",
     ]  # fmt: skip
     assert client.call("EXEC") == "ERR EXEC without MULTI"
@@ -121,8 +121,8 @@ def test_commands_in_a_transaction_have_the_same_effect_as_when_run_one_by_one(t
             for name in ("k", "l"):
                 client.call("DEL", name)
             alone = [client.call(one[0], "l", *one[2:]) for one in first + second]
-            for batch in (first, second):
-                as_one = client.together(("MULTI",), *batch, ("EXEC",))[-1]
+            for queued in (first, second):
+                as_one = client.together(("MULTI",), *queued, ("EXEC",))[-1]
                 assert as_one == alone[: len(as_one)], (first, second)
                 del alone[: len(as_one)]
             for read in (("GET",), ("HGETALL",), ("SMEMBERS",), ("ZRANGE", 0, -1, "WITHSCORES"), ("TYPE",)):

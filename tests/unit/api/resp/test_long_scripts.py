@@ -197,8 +197,8 @@ def test_a_long_script_that_fails_keeps_its_writes_as_in_redis() -> None:
 def test_a_long_script_works_in_a_transaction_and_in_another_database() -> None:
     client = Clients().client()
     script = INCREMENT_LOOP_SCRIPT + "redis.call('SELECT', 1) return redis.call('INCR', KEYS[1])"
-    batch = (("MULTI",), ("INCR", "n"), ("EVAL", script, 1, "n"), ("INCR", "n"), ("EXEC",))
-    assert client.together(*batch)[-1] == [1, 1, 302]
+    queued = (("MULTI",), ("INCR", "n"), ("EVAL", script, 1, "n"), ("INCR", "n"), ("EXEC",))
+    assert client.together(*queued)[-1] == [1, 1, 302]
 
 
 @pytest.mark.extended

@@ -171,8 +171,8 @@ def test_a_failed_script_keeps_its_earlier_writes_as_in_redis() -> None:
 
 def test_a_script_inside_multi_is_part_of_the_transaction() -> None:
     client = Clients().client()
-    batch = (("SET", "k", 5), ("EVAL", INCREMENT_SCRIPT, 1, "k", 2), ("INCR", "k"), ("EVAL", "return 1", 0))
-    assert client.together(("WATCH", "k"), ("MULTI",), *batch, ("EXEC",))[-1] == [b"OK", 7, 8, 1]
+    queued = (("SET", "k", 5), ("EVAL", INCREMENT_SCRIPT, 1, "k", 2), ("INCR", "k"), ("EVAL", "return 1", 0))
+    assert client.together(("WATCH", "k"), ("MULTI",), *queued, ("EXEC",))[-1] == [b"OK", 7, 8, 1]
 
 
 @pytest.mark.parametrize(
@@ -336,10 +336,10 @@ def test_a_script_that_does_not_commit_publishes_nothing() -> None:
     assert "read-only" in client.call("EVAL_RO", "redis.call('PUBLISH', 'news', 0)", 0)
     client.call("WATCH", "watched")
     clients.client(2).call("SET", "watched", 1)
-    batch = (("MULTI",), ("EVAL", PUBLISH_SCRIPT, 0), ("EVAL", PUBLISH_SCRIPT, 0), ("EXEC",))
-    assert client.together(*batch)[-1] is None
+    queued = (("MULTI",), ("EVAL", PUBLISH_SCRIPT, 0), ("EVAL", PUBLISH_SCRIPT, 0), ("EXEC",))
+    assert client.together(*queued)[-1] is None
     assert subscriber.replies() == []
-    assert client.together(*batch)[-1] == [1, 2]
+    assert client.together(*queued)[-1] == [1, 2]
     assert [message for _, _, message in subscriber.replies()] == [b"1", b"2"]
     clients.servers[1].logins.renew({"shop": user(write=("carts",))})
     client.call("AUTH", "shop", PASSWORD)

@@ -62,8 +62,8 @@ def test_sort_patterns_and_targets_need_the_rights_of_their_buckets(line):
 def test_sort_reads_its_patterns_inside_a_transaction_and_a_script():
     client = Clients(3).client()
     client.together(("RPUSH", "ids", 1, 2, 3), ("MSET", "w1", 5, "w2", 4, "w3", 6))
-    batch = (("MULTI",), ("SET", "w3", 0), ("SORT", "ids", "BY", "w*", "STORE", "ids"), ("LPOP", "ids"), ("EXEC",))
-    assert client.together(*batch)[-1] == [b"OK", 3, b"3"]
+    queued = (("MULTI",), ("SET", "w3", 0), ("SORT", "ids", "BY", "w*", "STORE", "ids"), ("LPOP", "ids"), ("EXEC",))
+    assert client.together(*queued)[-1] == [b"OK", 3, b"3"]
     assert client.call("EVAL", "return redis.call('SORT', 'ids', 'DESC', 'GET', 'w*')", 0) == [b"4", b"5"]
 
 

@@ -84,8 +84,8 @@ def test_unwatch_is_accepted_inside_and_outside_a_transaction() -> None:
 def test_commands_on_a_key_run_in_order_and_later_commands_wait_for_exec() -> None:
     session = Session()
     session.store.mode = "held"
-    batch = (("MULTI",), ("SET", "k", "1"), ("DEL", "k"), ("SET", "k", "2"), ("GET", "k"), ("EXEC",))
-    assert sent_together(session, *batch, ("SET", "k", "3"), ("GET", "k"))[-1] == b"QUEUED"
+    queued = (("MULTI",), ("SET", "k", "1"), ("DEL", "k"), ("SET", "k", "2"), ("GET", "k"), ("EXEC",))
+    assert sent_together(session, *queued, ("SET", "k", "3"), ("GET", "k"))[-1] == b"QUEUED"
     found = b""
     while session.store.held:
         session.store.release()

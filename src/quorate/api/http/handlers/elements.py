@@ -1,5 +1,4 @@
-"""Handlers for single elements, which the HTTP API calls *cells*: a hash's field, or a member of a set or sorted set.
-Adding to a counter is here too.
+"""Handlers for a single field or member, which the HTTP API calls a *cell*, and for adding to a counter.
 
 Changes of different elements never conflict, so they need no context. `retries` keeps a repeated request from
 taking effect twice.

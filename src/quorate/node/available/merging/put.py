@@ -1,8 +1,8 @@
 """Replicates the record of a counter or collection after a write to it.
 
-Rejected: sending these records in the batches of plain puts (`dynamo.quorum.put_batches`). With 32 connections, that
-saved at most 3% of the processor time of INCR and HSET. Messages to one peer already share a frame, and forwarding the
-requests to their first replica costs far more: 30%.
+Rejected: sending these records in the peer batches of plain puts (`dynamo.quorum.put_batches`). With 32 connections,
+that saved at most 3% of the processor time of INCR and HSET. Messages to one peer already share a frame, and forwarding
+the requests to their first replica costs far more: 30%.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The question of a reader that has found a value of a multi-put, and the answer of that multi-put's origin."""
+"""The messages by which a reader asks a node whether its multi-put, such as an MSET, has finished."""
 
 from typing import Annotated, Final
 

@@ -1,4 +1,4 @@
-"""Makes the paper's coordinator and its batches use this package's extended get and put operations."""
+"""Makes the paper's coordinator and its peer batches use this package's extended get and put operations."""
 
 from typing import Final
 

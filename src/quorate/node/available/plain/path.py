@@ -276,7 +276,7 @@ class PlainPath(Path):
         select_in_background(self.node, selection, put.limit.ends_ms, again)
 
     def _send(self, put: PlainPut, plan: PutPlan, found: PreviousRecord, made: PreparedPut) -> None:
-        """Replicate the new record, normally with the paper's steps, and so perhaps in a batch. It runs alone if
+        """Replicate the new record, normally with the paper's steps, and so perhaps in a peer batch. It runs alone if
         specific replicas must acknowledge it, if this node may lack writes, or if it replaces a collection.
         """
         node = self.node

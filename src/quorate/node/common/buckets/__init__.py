@@ -1,1 +1,1 @@
-"""Directs requests to a bucket's current contents (its *epoch*), and detects writes that missed its deletion."""
+"""Directs requests to the live bucket epoch, and detects writes that missed a bucket's deletion."""

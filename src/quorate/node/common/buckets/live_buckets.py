@@ -1,4 +1,4 @@
-"""Directs clients' requests to a bucket's live *epoch*: its contents since it was last deleted or replaced.
+"""Directs clients' requests to the live bucket epoch.
 
 A request arrives with a bucket's name, and continues with the name plus the epoch's id (`metadata.bucket_epochs`). If
 that epoch is *retired* (deleted or replaced) during the request, a read restarts in the live one. So does a write that

@@ -1,4 +1,4 @@
-"""Runs a *batch* at a group's leader: the commands (`programs`) that a node got in one iteration of its event loop.
+"""Runs a program batch at a group's leader. `programs` runs each of its programs.
 
 A batch travels as a put of a *batch key*, a tombstone in the same group, so it is forwarded and retried like any write.
 Its writes and its stored replies form one log entry, so it takes effect once, even if the group is split later.

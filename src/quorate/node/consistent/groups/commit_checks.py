@@ -1,4 +1,5 @@
-"""Decides whether a leader may run a commit (`commits`) or a batch (`batches`), which use several keys together."""
+"""Decides whether a leader may run a commit (`commits`) or a program batch (`batches`), which use several keys
+together."""
 
 import msgspec
 from xxhash import xxh3_64_intdigest

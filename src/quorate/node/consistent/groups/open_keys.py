@@ -1,4 +1,5 @@
-"""Opens the keys that a batch uses at their leader. A key is prepared for writes only when a command needs that.
+"""Opens the keys that a program batch uses at their leader. A key is prepared for writes only when a command needs
+that.
 
 A program cannot pause, so thousands of keys are *read ahead* in steps, while the leader notes which keys it writes.
 For example, during the ten steps for 5,000 keys, other clients write 30 of them. The program then runs, and reads only

@@ -1,4 +1,4 @@
-"""Names the keys that hold the replies to this node's batches (`node.consistent.groups.batches`).
+"""Names the keys that hold the replies to this node's program batches (`node.consistent.groups.batches`).
 
 A batch key must be in the batch's group, so that one entry has both the writes and their completion record. Each batch
 in flight has its own key, so a waiting batch delays no other, and a key stores the replies of only one batch.

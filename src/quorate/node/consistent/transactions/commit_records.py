@@ -2,7 +2,7 @@
 
 A *commit record* in a transaction's *primary* key shows that its *intents*, the pending writes in its other keys, must
 be applied (`values.transactions.protocol`). The record can be removed once the intents are applied and synced. The next
-commit at the same primary removes it at no extra cost. If no commit comes, the record is removed in a batch with other
+commit at the same primary removes it at no extra cost. If no commit comes, the record is removed together with other
 such records.
 
 Consecutive transactions on the same keys apply their intents without a sync, because the next transaction syncs those

@@ -1,12 +1,10 @@
 """Removes the records of deleted or replaced buckets in the background.
 
-An *epoch* is one generation of a bucket's contents (`metadata.bucket_epochs`). Clients use the *live* epoch. The
-records to remove belong to *dropped* epochs.
-
-Those records need no tombstones, because no request reaches them again. A large bucket without indexes is
-removed by ranges (`replica.range_removal`), and any other record by record. A pass runs after each deletion or
-replacement, and periodically for records that arrived late. If this node was cut off, it may have acknowledged writes
-after a deletion. Those writes are first copied to the live epoch (`late_writes`).
+They belong to dropped bucket epochs (`metadata.bucket_epochs`), and need no tombstones, because no request
+reaches them again. A large bucket without indexes is removed by ranges (`replica.range_removal`), and any other record
+by record. A pass runs after each deletion or replacement, and periodically for records that arrived late. If this node
+was cut off, it may have acknowledged writes after a deletion. Those writes are first copied to the live epoch
+(`late_writes`).
 
 A dropped `conflicts=none` record may be the only evidence that a transaction has committed, while its provisional
 writes (*intents*) still wait in other buckets. So each node first finishes those transactions, and such records are

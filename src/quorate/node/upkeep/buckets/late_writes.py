@@ -1,9 +1,8 @@
 """Rescues *late writes*: writes that this node accepted while cut off, unaware that their bucket had been deleted.
 
-They are copied into the bucket's current *epoch*, or generation of contents (`replica.late_write_rules` has the rules).
-This node's hints usually hold all late writes. Its records are read too, in case it crashed before it stored a hint.
-Neither the hints nor the records are removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes
-nothing.
+They are copied into the live bucket epoch (`replica.late_write_rules` has the rules). This node's hints usually hold
+all late writes. Its records are read too, in case it crashed before it stored a hint. Neither the hints nor the records
+are removed until the copying ends (`LoneSpans.holds`). Copying a write twice changes nothing.
 """
 
 import logging

@@ -1,8 +1,8 @@
 """Removes the ring's entries for buckets that were deleted long ago and are still empty, so that the ring stays small.
 
-An *entry* names the bucket's current *epoch*, or generation of contents (`metadata.bucket_epochs`). Without an entry,
-the bucket returns to the default epoch, which may be the one that was deleted. So the name must be *vacant*: no member
-holds data under it, and no write is under way. One member takes these steps:
+An *entry* names the live bucket epoch (`metadata.bucket_epochs`). Without an entry, the bucket returns to the default
+epoch, which may be the one that was deleted. So the name must be *vacant*: no member holds data under it, and no write
+is under way. One member takes these steps:
 
 1. It picks some old names, and asks all members which of them are vacant.
 2. A ring change *closes* the vacant names. Writes to them wait (`node.common.buckets.live_buckets`).

@@ -300,7 +300,7 @@ def test_the_outcome_of_a_pop_is_not_decided_by_replicas_that_lack_its_data() ->
 
 
 def stall_write(cluster: RedisCluster) -> Callable[[], None]:
-    """Stall a write at `first`, so that later requests queue up. The returned function releases them as one batch."""
+    """Stall a write at `first`, so that later requests queue up. The returned function releases them together."""
     let_go = hold_back(cluster, cluster.first, (Write, PartialWrite))
     send(cluster, cluster.first, on_key("EXPIRE @ 1000"))
     cluster.world.run(10)
@@ -327,7 +327,7 @@ def test_a_pop_in_doubt_gets_nothing_if_a_rival_took_its_element(rival: str, wan
 
 
 @pytest.mark.parametrize(("edit", "wanted"), [("INCRBY @ 100", b"105"), ("APPEND @ 0", b"50")])
-def test_a_getdel_is_not_batched_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
+def test_a_getdel_is_not_combined_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
     """The GETDEL's prepare would not include the edit, so the edit could be lost or the value returned twice."""
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))

@@ -66,7 +66,7 @@ def test_a_set_keeps_its_ttl_if_an_outdated_coordinator_seems_to_empty_it() -> N
     assert_equal_copies(cluster)
 
 
-def test_a_refused_replacement_in_a_batch_does_not_clear_the_collection() -> None:
+def test_a_refused_replacement_among_combined_writes_does_not_clear_the_collection() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     change_elements(cluster, 1, *[add_member(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add_member(b"%060000d" % number) for number in range(200)])

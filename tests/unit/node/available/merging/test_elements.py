@@ -233,7 +233,7 @@ def test_increments_and_additions_on_both_sides_of_a_partition_all_count() -> No
     assert set(read_value(cluster, 4)) == expected | {b"both"}, "an add wins over a remove that has not seen it"
 
 
-def test_many_writes_to_one_key_are_batched() -> None:
+def test_many_writes_to_one_key_are_combined() -> None:
     cluster = SmallCluster()
     sent = len(cluster.sent)
     results: list[Any] = []
@@ -307,7 +307,7 @@ def test_an_unpaged_collection_has_a_size_limit_and_can_shrink_while_above_it() 
 
 
 @pytest.mark.slow
-def test_many_small_writes_in_one_batch_are_checked_against_the_collection_limit() -> None:
+def test_many_small_writes_in_one_operation_are_checked_against_the_collection_limit() -> None:
     """Members are counted only when the last known headroom runs out, not on each write."""
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     for begin in range(0, ELEMENTS_MAX, 20_000):
@@ -320,7 +320,7 @@ def test_many_small_writes_in_one_batch_are_checked_against_the_collection_limit
     assert write.apply((add_member(b"another"),)) == [ADDED]
 
 
-def test_a_write_in_a_batch_may_change_the_keys_type_for_later_writes() -> None:
+def test_a_combined_write_may_change_the_keys_type_for_later_writes() -> None:
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     write.apply((add_member(b"a"), add_member(b"b")))
     with pytest.raises(WrongType):

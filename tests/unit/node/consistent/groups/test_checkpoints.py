@@ -9,7 +9,7 @@ from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 
 def stored_batches(cluster, node):
-    """Return a list that collects the record keys of each batch that `node` writes from now on."""
+    """Return a list that collects the record keys of each write batch that `node` writes from now on."""
     engine, batches = cluster.nodes[node].ports.engine, []
     write = engine.write
 
@@ -28,7 +28,7 @@ def write_steadily(cluster, keys):
         cluster.world.run(1)
 
 
-def test_a_steady_stream_of_writes_is_stored_in_small_batches():
+def test_a_steady_stream_of_writes_is_stored_in_small_write_batches():
     cluster = group_cluster()
     batches = [stored_batches(cluster, node) for node in GROUP]
     write_steadily(cluster, range(200))

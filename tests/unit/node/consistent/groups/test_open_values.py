@@ -111,7 +111,7 @@ def test_a_script_cannot_catch_the_lack_of_a_page(monkeypatch):
     assert cluster.counter("transactions_declined") == 1
 
 
-def test_clients_in_one_batch_keep_their_own_rights_and_protocol():
+def test_clients_in_one_program_batch_keep_their_own_rights_and_protocol():
     cluster = group_cluster()
     cluster.server(1).logins.renew({"shop": SHOP_USER})
     clients = [cluster.client(1) for _ in range(4)]
@@ -128,7 +128,7 @@ def test_clients_in_one_batch_keep_their_own_rights_and_protocol():
     assert cluster.counter("transactions_declined") == 0
 
 
-def test_a_batch_holds_a_bounded_number_of_open_keys(monkeypatch):
+def test_a_program_batch_holds_a_bounded_number_of_open_keys(monkeypatch):
     cluster = group_cluster()
     cluster.server(2).configured_as_redis = True
     sizes, close = [], GroupKeys.close_values

@@ -48,11 +48,11 @@ def test_a_rerun_script_never_sees_part_of_a_concurrent_transaction(kind: str) -
     assert client.call("GET", "b:sum") == (b"0" if kind == "writes" else None)
 
 
-@pytest.mark.parametrize("turn_ms", [5, -1], ids=["one batch", "a batch that is divided"])
+@pytest.mark.parametrize("turn_ms", [5, -1], ids=["one group", "a group that is divided"])
 def test_keys_of_other_clients_do_not_count_towards_a_scripts_limit(
     monkeypatch: pytest.MonkeyPatch, turn_ms: int
 ) -> None:
-    """Scripts that declare the same keys share a batch. Together they use more keys than one script may."""
+    """Scripts that declare the same keys share a commit group. Together they use more keys than one script may."""
     monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", 8)
     monkeypatch.setattr(limits, "ISOLATED_STEP_MS", turn_ms)
     script = "for number = 1, 6 do redis.call('INCR', ARGV[1] .. number) end return redis.call('INCR', KEYS[1])"
