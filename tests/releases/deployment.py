@@ -7,8 +7,9 @@ from pathlib import Path
 
 import redis
 
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.interface.reports.documents import ClusterDocument, hints_document
-from tests.releases.installed import Release
+from tests.releases.installed import CURRENT, Release
 from tests.support.processes import cluster
 from tests.support.processes.cluster import PATIENT_TIMEOUT_MS, free_base_port
 from tests.support.processes.settled import eventually
@@ -163,6 +164,11 @@ class Deployment:
 
     def level(self) -> int:
         return self.ask("KV.STATUS").get("feature_level", 1)
+
+    def restore_copy(self, release: Release, *arguments: object) -> None:
+        """Restore into an empty bucket. Until the feature level is raised, this version needs `--replace` for that."""
+        is_held_back = release == CURRENT and self.level() < LEVEL_0_18
+        self.run(release, "restore", *arguments, *(("--replace", "--yes") if is_held_back else ()))
 
     def hints(self) -> int:
         return hints_document(typed(ClusterDocument, self.ask("KV.STATUS"))).hints

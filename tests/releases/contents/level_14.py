@@ -72,6 +72,6 @@ class EncryptedBackup(StoredFeature):
     def check_changes(self, nodes):
         stopped = [node for node in range(1, max(nodes.running)) if node not in nodes.running]
         nodes.start(CURRENT, *stopped)  # A restore needs all nodes.
-        nodes.run(CURRENT, "restore", *self._backup, "--bucket", "secret", "--as", "decrypted")
+        nodes.restore_copy(CURRENT, *self._backup, "--bucket", "secret", "--as", "decrypted")
         with nodes.redis(1) as db:
             assert db.get("decrypted:key") == b"hidden"

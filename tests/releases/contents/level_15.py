@@ -38,6 +38,6 @@ class History(StoredFeature):
     def _restore_second(self, nodes, release):
         self._restores += 1
         copy = f"archived-{self._restores}"
-        nodes.run(release, "restore", self._folder, "--to", self._second, "--bucket", "archived", "--as", copy)
+        nodes.restore_copy(release, self._folder, "--to", self._second, "--bucket", "archived", "--as", copy)
         with nodes.redis(1) as db:
             assert db.get(f"{copy}:key") == b"then"
