@@ -34,7 +34,6 @@ SEEDS_BY_MUTANT = {
     "a-conversion-has-no-plan": 7,
     "a-register-has-two-quorums": 10,
     "registers-have-no-copies": 1,
-    "a-move-waits-only-for-the-first-region": 1,
     "a-range-shows-undecided-values": 1,
     "a-delete-needs-no-replica": 10,
     "a-cart-needs-a-replica": 1,

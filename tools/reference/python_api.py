@@ -3,6 +3,7 @@
 import ast
 import inspect
 import re
+from annotationlib import Format
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any, Final
@@ -63,7 +64,7 @@ def _documented_attributes(kind: type) -> Iterator[tuple[str, str]]:
 
 
 def _format_signature(name: str, function: Any) -> str:
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     parts = []
     for one in signature.parameters.values():
         if one.kind is one.KEYWORD_ONLY and not any(part.startswith("*") for part in parts):

@@ -135,7 +135,7 @@ class RunBatch(_Step, frozen=True, tag=15):
     """Run *programs*, which are whole transactions, at the group's leader (`node.consistent.groups.batches`)."""
 
     batch: Body
-    """The encoded `values.transactions.protocol.Batch`."""
+    """The encoded `values.transactions.protocol.ProgramBatch`."""
 
 
 VerdictStep = Check | Abort | Conclude

@@ -52,8 +52,8 @@ class _NoPressure:
 class _NoStore:
     """Takes the place of the node in the HTTP server, until the node exists."""
 
-    def __init__(self, lacking: Callable[[], str]) -> None:
-        self.lacking = lacking
+    def __init__(self, unready_reason: Callable[[], str]) -> None:
+        self.unready_reason = unready_reason
         self.pressure = _NoPressure()
 
     def count(self, event: str) -> None:
@@ -80,10 +80,10 @@ class _WaitingServer(HttpServer):
 
 
 @contextmanager
-def health_server(tls: ClientTls | None, lacking: Callable[[], str]) -> Iterator[HttpServer]:
-    """Provide an HTTP server that is alive, but not ready for the reason that `lacking` returns."""
+def health_server(tls: ClientTls | None, unready_reason: Callable[[], str]) -> Iterator[HttpServer]:
+    """Provide an HTTP server that is alive, but not ready."""
     scheduler = LoopScheduler(asyncio.get_running_loop())
-    store = cast(Store, _NoStore(lacking))
+    store = cast(Store, _NoStore(unready_reason))
     http = _WaitingServer(store, SystemClock(), scheduler, connections_max=CONNECTIONS_MAX, routes=HEALTH)
     if tls is not None:
         # This starts a thread, so give a supervisor the time to fork its workers first.

@@ -170,7 +170,7 @@ def test_a_transaction_that_exceeds_a_limit_writes_nothing(
     client.call("SET", "c:large", bytes(400))
     assert isinstance(client.multi([["SET", key, 1] for key in keys]), ReplyError)
     assert isinstance(client.multi([["SET", keys[0], 1], *[["GET", "c:large"]] * 3]), ReplyError)
-    assert client.call("EXISTS", *keys) == 0
+    assert not any(client.call("EXISTS", key) for key in keys)
 
 
 @pytest.mark.slow
