@@ -481,9 +481,10 @@ class ElementOperation(PendingWrite):
         hosts_needed = min(r, bucket.n)
         # This node's hints stand for a replica only if it can reach none.
         r = min(r + (not (placement.coordinates or acts_as_fallback(self._node, bucket, placement, 1))), bucket.n)
-        # If the read needs more nodes than the write, give it only half the time, so that the write can still run if
-        # the read fails.
-        get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
+        # If the read may need other nodes than the write, give it only half the time, so that the write can still run
+        # if the read fails.
+        may_fail_alone = r > w or not placement.coordinates
+        get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if may_fail_alone else left_ms)
         get.hosts_needed = hosts_needed
         get.accepts_unsynced = r > max(w, majority(bucket.n))  # Such a read would otherwise wait for a hung disk.
         get.start(partial(self.advance, partial(self._after_read, get)))
