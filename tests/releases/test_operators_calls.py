@@ -59,8 +59,9 @@ def test_the_types_describe_the_replies_of_the_previous_release(mixed, tmp_path)
         reports.LocateKey(b"items", b"carts"), reports.ShowStatus(), reports.ShowRing(), reports.ShowTop(),
         reports.EstimateStaleness(), reports.ListEchoedOptions(), members.ShowLevel(), members.ShowAutoReplace(),
         members.PreviewForce(["n2"]), maintenance.StartCompaction(), access.BeginRotation(), backups.ShowHistory(),
-        backups.PauseTransactions("END"), restores.BeginRestore(0), restores.HoldWrites(0, b"carts"), buckets.ListBuckets(),
-        buckets.ListSizes(), buckets.DeleteBucket(b"carts"), buckets.ListUndos(), buckets.PreviewRollback(b"carts"),
+        backups.PauseTransactions("END"), restores.BeginRestore(0), restores.HoldWrites(0, b"carts"),
+        buckets.ListBuckets(), buckets.ListSizes(), buckets.DeleteBucket(b"carts"), buckets.ListUndos(),
+        buckets.PreviewRollback(b"carts"),
     ):  # fmt: skip
         ask(call)
     mixed.launch_candidate(CURRENT, 3)

@@ -81,7 +81,7 @@ def test_every_field_has_a_place_in_the_syntax_and_is_optional_there_if_it_has_a
 
 def test_every_call_has_one_handler_unless_it_needs_a_real_process():
     in_node = SmallCluster(1).nodes[1].admin._handlers
-    assert not in_node.keys() & HANDLERS.keys()
+    assert in_node.keys() & HANDLERS.keys() == {access.SetUser}, "only this one is checked, and then passed to the node"
     for kind in {*CALLS} - in_node.keys() - HANDLERS.keys():
         assert (
             re.search("Compaction|ShowTop|ShowUsage|ShowActivity", kind.__name__) or kind.__module__ == backups.__name__

@@ -123,7 +123,9 @@ def test_a_minority_can_run_getset_on_an_existing_value_without_increments(creat
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)
     reply = cluster.call(cluster.first, on_key("GETSET @ new"))
-    assert reply == old if old else is_refused(reply), "one replica cannot confirm that a key is missing"
+    assert reply == old if old else str(reply).startswith("UNAVAILABLE"), (
+        "one replica cannot confirm that a key is missing"
+    )
 
 
 @pytest.mark.extended
