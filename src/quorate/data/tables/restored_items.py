@@ -17,13 +17,7 @@ async def delete_item(session: Session, catalog: Catalog, table: Table, key: byt
     if item is None:
         return "deleted"
     write = writes.Write(table, writes.DELETE_ITEM, table.key_attributes(item), last_written=written)
-    try:
-        await writes.write_guarded(session, catalog, write, None)
-    except TableError as error:
-        if error.kind != writes.CONDITION_FAILED:
-            raise
-        return "written_since"
-    return "deleted"
+    return "deleted" if await _try_write(session, catalog, write) is None else "written_since"
 
 
 async def restore_item(session: Session, catalog: Catalog, table: Table, source: Key, written: int | None) -> Outcome:
@@ -35,11 +29,17 @@ async def restore_item(session: Session, catalog: Catalog, table: Table, source:
     if item is None:
         return "missing"
     write = writes.Write(table, writes.PUT, item, reports_item=True, last_written=written)
+    refusal = await _try_write(session, catalog, write)
+    # An earlier attempt may have restored it.
+    return "restored" if refusal is None or refusal.fields.get("Item") == item else "written_since"
+
+
+async def _try_write(session: Session, catalog: Catalog, write: writes.Write) -> TableError | None:
+    """Apply the write. Return its error if the condition has failed, and raise any other."""
     try:
         await writes.write_guarded(session, catalog, write, None)
     except TableError as error:
         if error.kind != writes.CONDITION_FAILED:
             raise
-        # An earlier attempt may have restored it.
-        return "restored" if error.fields.get("Item") == item else "written_since"
-    return "restored"
+        return error
+    return None

@@ -432,7 +432,8 @@ class _Transaction:
                 else:
                     is_met = condition is None or is_condition_met(condition, old or {})
                 if write.last_written is not None:
-                    is_met = is_met and write.last_written == _written_at(inside, key, found)
+                    written = found.context.time if inside.workspace is None else inside.workspace.written_at(key)
+                    is_met = is_met and write.last_written == written
                 results.append(Written(old, _item_after(write, old, is_met)))
                 errors.append(None)
             except TableError as error:
@@ -457,13 +458,6 @@ class _Transaction:
             self._reserved_keys.add(key)
             await inside.database.long_steps.wait()
         return decoded(found, ITEM_DECODER)
-
-
-def _written_at(inside: Session, key: Key, found: GetResult) -> int:
-    """Return the HLC time of an item's last write or delete. A workspace's copy lacks the tombstone that was read."""
-    if found.context.time or inside.workspace is None:
-        return found.context.time
-    return inside.workspace.reads[key].context.time
 
 
 def _is_already_applied(write: Write, item: Item | None) -> bool:
