@@ -1,22 +1,20 @@
 """Finds the empty and the large ranges of a store, from the size counters where they suffice."""
 
-from quorate.replica.sizes.counters import SizeCounters, is_shared
+from quorate.replica.sizes.counters import PartitionSizes, SizeCounters, is_shared
 from quorate.replica.streamer import Range, RangeStreamer
 from quorate.storage.envelope import HEADER_BYTES
 
 
 def may_have_records(counters: SizeCounters, keys: Range) -> bool:
     """False if `keys`, which covers whole buckets of one partition, certainly has no intact record, live or dead."""
-    start, end = keys
-    sizes = counters.partitions[start[0] << 8 | start[1]]
-    return sizes.recount_from is not None or sizes.shared > 0 or any(start <= prefix < end for prefix in sizes.tallies)
+    sizes = _sizes_of(counters, keys)
+    return sizes.may_hide_records() or bool(sizes.tallies_in(*keys))
 
 
 async def has_more_records(counters: SizeCounters, streamer: RangeStreamer, keys: Range, count: int) -> bool:
     """True if `keys`, which covers whole buckets of one partition, has more than `count` records."""
-    start, end = keys
-    sizes = counters.partitions[start[0] << 8 | start[1]]
-    tallies = [one for prefix, one in sizes.tallies.items() if start <= prefix < end]
+    sizes = _sizes_of(counters, keys)
+    tallies = sizes.tallies_in(*keys)
     if sum(one.keys for one in tallies) > count:
         return True
     if sizes.shared:
@@ -31,3 +29,7 @@ async def has_more_records(counters: SizeCounters, streamer: RangeStreamer, keys
             await streamer.admit(chunk)
             return True
     return False
+
+
+def _sizes_of(counters: SizeCounters, keys: Range) -> PartitionSizes:
+    return counters.partitions[int.from_bytes(keys[0][:2], "big")]

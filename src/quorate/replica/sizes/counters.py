@@ -52,6 +52,14 @@ class PartitionSizes:
         self.recount_from: bytes | None = None
         """During a recount, the first key that it has not read."""
 
+    def may_hide_records(self) -> bool:
+        """True if a bucket may have records that no tally of its own counts."""
+        return self.recount_from is not None or self.shared > 0
+
+    def tallies_in(self, start: bytes, end: bytes) -> list[Tally]:
+        """Return the tallies of a range that covers whole buckets."""
+        return [one for prefix, one in self.tallies.items() if start <= prefix < end]
+
     def tally(self, prefix: bytes) -> Tally:
         found = self.tallies.get(prefix)
         if found is None:
@@ -181,7 +189,7 @@ class SizeCounters:
 
     def _may_have_keys(self, partition: int, stored: bytes, now_ms: int, is_wanted: Callable[[bytes], bool]) -> bool:
         sizes = self.partitions[partition]
-        if sizes.recount_from is not None or sizes.shared:
+        if sizes.may_hide_records():
             return True
         if stored:
             tally = sizes.tallies.get(storage_key(partition, stored, b""))

@@ -373,7 +373,7 @@ class BucketCensus(Component):
         all_sizes, visited = self._storage.sizes.partitions, 0
         for partition in partitions:
             sizes = all_sizes[partition]
-            if sizes.recount_from is not None or sizes.shared:
+            if sizes.may_hide_records():
                 await self._seek_next_bucket(heads, partition, start, end)
             elif is_single:
                 if (only := sizes.tallies.get(storage_key(partition, start[1:], b""))) is not None:

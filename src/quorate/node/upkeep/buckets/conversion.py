@@ -183,6 +183,7 @@ class Conversion(Component):
         self._report_progress(0)
         await self._spread_hints(rank, pace)
         small = sorted(set(range(self._view.ring.partitions)).difference(large))
+        # Read the counters again, because writes may have arrived since the search for large partitions.
         is_wanted = partial(may_have_records, self._storage.sizes)
         async for chunk in self._streamer.records(_key_ranges_of(bucket, small), pace, is_wanted):
             await self._spread_records(self._copies_to_convert(chunk), rank, self._ports.clock.monotonic_ms())

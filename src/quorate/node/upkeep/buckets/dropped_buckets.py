@@ -154,7 +154,7 @@ class DroppedBuckets(Component):
         complete = True
         sizes = self._storage.sizes.partitions[partition]
         # Buckets that share a counter, and damaged records, can only be found in the store.
-        if may_have_damage or sizes.shared or sizes.recount_from is not None:
+        if may_have_damage or sizes.may_hide_records():
             await self._streamer.throttle(0)
             async for prefix in self._streamer.buckets(partition_range(partition, partition + 1)):
                 if self._view.bucket_epochs.is_dropped(prefix[3:]):
