@@ -180,15 +180,15 @@ class Moment:
     def _begin_store(self, run: int, route: Route, node: str) -> Route:
         """Put a store on `route` into the moment's folder, and return the rest of it. Raises `DamagedRecord`."""
         target, other = self._backup.store_of(node), self._others.get(run)
-        base = None if route.base is None else self._read_base(route.base, route.segments)
+        if route.base is None:
+            create_store = partial(target.mkdir, parents=True)
+        else:
+            create_store = partial(self._copy_base, self._read_base(route.base, route.segments), route.base, target)
         if other is not None and other.base == route.base and other.second < self._second:
             _link(other.store, target)
             rest = [one for one in route.segments if one.description.run == run and one.last_s > other.second]
             return Route(Base(run, other.second, other.second), rest)
-        if base is None or route.base is None:
-            target.mkdir(parents=True)
-        else:
-            self._copy_base(base, route.base, target)
+        create_store()
         return route
 
     def _read_base(self, place: Base, segments: Sequence[Segment]) -> Backup:
