@@ -209,19 +209,6 @@ async def await_callback[*Arguments, Result](
     return await future
 
 
-async def await_or_raise[*Arguments, Result](
-    operation: Callable[[*Arguments, Callable[[Result | Failure], None]], None],
-    *arguments: *Arguments,
-    refused: str = "bad-request",
-) -> Result:
-    """Like `await_callback`, but a `Failure` is raised as a `Problem`. `refused` is the problem's kind if the caller is
-    at fault."""
-    result = await await_callback(operation, *arguments)
-    if isinstance(result, Failure):
-        raise problem_of_failure(result, refused)
-    return result
-
-
 def problem_response(problem: Problem, request_id: str) -> web.Response:
     headers = {"Content-Type": PROBLEM_TYPE, "Cache-Control": "no-store", **problem.headers}
     response = web.Response(status=problem.status, body=problem.body(request_id), headers=headers)
