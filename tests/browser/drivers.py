@@ -65,7 +65,8 @@ class Traffic:
             self.errors.append(f"{url} has a status of {status}")
 
     def _on_failure(self, event: Any) -> None:
-        self.has_network_changed |= "ERR_NETWORK_CHANGED" in str(event)
+        if event.error_text == "net::ERR_NETWORK_CHANGED" and event.timestamp >= self._since_ms:
+            self.has_network_changed = True
 
 
 class Chromium(webdriver.Chrome):
