@@ -39,7 +39,7 @@ def _is_one_put(command):
 def _is_program(command):
     keys = command.traits.get("example", "").count("$")
     is_lone_read = "write" not in command.flags and command.script is None and keys == 1
-    return command.in_sequence is not None and not is_lone_read and not _is_one_put(command)
+    return command.may_travel and not is_lone_read and not _is_one_put(command)
 
 
 ONE_PUT = example_lines(_is_one_put)

@@ -20,11 +20,11 @@ from typing import Any, Final, NamedTuple, Unpack
 
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, ClientCall, until_served
-from quorate.api.resp.command import BLOCKING, Command
+from quorate.api.resp.command import BLOCKING, PROGRAM_ARGUMENTS_MAX, Command
 from quorate.api.resp.connection import RespConnection
+from quorate.api.resp.leader.command_programs import leader_keys_of, new_program
 from quorate.api.resp.leader.messages import Program, Ran
-from quorate.api.resp.leader.programs import ARGUMENTS_MAX, SentAttempt
-from quorate.api.resp.leader.routes import Route
+from quorate.api.resp.leader.programs import SentAttempt
 from quorate.api.resp.pops import POP_IN_DOUBT, Pop, run_nonblocking_pop
 from quorate.api.resp.traits import Traits
 from quorate.api.sockets import keep_alive
@@ -265,7 +265,7 @@ class BlockedClient:
         if request.wanted is None or is_check or not self._may_take():
             return None
         if request.pop is None:
-            return Program(command=self._arguments) if len(self._arguments) <= ARGUMENTS_MAX else None
+            return Program(command=self._arguments) if len(self._arguments) <= PROGRAM_ARGUMENTS_MAX else None
         if keys[0] != request.keys[0]:
             return None
         take = request.pop[0]._replace(keys=keys, skips_other_types=True) if self._has_waited else request.pop[0]
@@ -533,10 +533,9 @@ def blocking_command(
         elif request.wanted is None:
             run_command(call, until_served(call, _run_without_waiting, request), call.reply)
         else:
-            route.new_program(connection, call.pending, route.keys_of(connection, given), given).send(False)
+            leader_keys = leader_keys_of(connection, command, given)
+            new_program(connection, call.pending, command, given, leader_keys, False).send(False)
 
     flags = (*flags, BLOCKING, "movablekeys") if count_at else (*flags, BLOCKING)
-    command = Command(name, handler, *arguments, summary, flags, *keys, group, True, count_at, **traits)
-    command.run = run
-    route = Route(command)
+    command = Command(name, handler, *arguments, summary, flags, *keys, group, True, count_at, run, **traits)
     return command

@@ -244,11 +244,9 @@ def on_keys(
     if count_at:
         flags = (*flags, "movablekeys")
     handler = handler_of(run, retries=not name.startswith("kv."))  # Those may state a deadline in their arguments.
-    command = Command(
-        name, handler, arguments_min, arguments_max, summary, flags, *keys, group, False, count_at, **traits
+    return Command(
+        name, handler, arguments_min, arguments_max, summary, flags, *keys, group, False, count_at, run, **traits
     )
-    command.run = run
-    return command
 
 
 on_key: Final = partial(on_keys, keys=(1, 1, 1))

@@ -21,7 +21,7 @@ from quorate.metadata.users import NOTHING, Account
 
 CONSISTENT_READS: Final = 0
 REPLICA_READS: Final = 1
-"""After READONLY, reads are local at a replica, and during a cut (`commands.local_reads`)."""
+"""After READONLY, reads are local at a replica, and during a cut (`local_reads`)."""
 LOCAL_READS: Final = 2
 """After READONLY LOCAL, reads are always local."""
 _MEASURED_ARGUMENTS_MAX: Final = 1_024
@@ -57,7 +57,7 @@ class ClientState:
 
     def note_write(self, command: Command, arguments: list[bytes]) -> None:
         """Add a write command that has arrived to `own_writes`."""
-        writes = self.own_writes()
+        writes = self.own_writes() if self._own_writes is None else self._own_writes
         try:
             if command.on_one_key:
                 writes.note_key(self.canonical_name_of(arguments[1]))
@@ -99,7 +99,7 @@ class ClientState:
 
     def key(self, name: bytes) -> Key:
         """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
-        return split_name(self.canonical_name_of(name))
+        return split_name(databases.PREFIXES[self.database] + name if self.database else name)
 
     def key_names(self, command: Command, arguments: list[bytes], selected: int | None = None) -> list[bytes]:
         """Return the canonical name of each key of a command. Rights, ordering and transactions are based on these.

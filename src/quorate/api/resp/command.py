@@ -11,16 +11,20 @@ from typing import Any, Final, Unpack
 from quorate.api.arguments import INTEGER_DIGITS_MAX
 from quorate.api.resp import replies
 from quorate.api.resp.traffic.pipeline import CHANGES, NO_KEYS, READS
-from quorate.api.resp.traits import Handler, Traits
-from quorate.base.limits import COMMAND_ARGUMENTS_MAX
+from quorate.api.resp.traits import ArgumentTest, FastPath, Handler, Traits
+from quorate.base.limits import COMMAND_ARGUMENTS_MAX, ISOLATED_KEYS_MAX
 from quorate.data.events import BY_TYPE, Events
+from quorate.data.rights import Need
 
 USUAL_ARGUMENTS_MAX = 1 << 16
 """The usual limit on the number of a command's arguments. A handler may process that many without yielding."""
 BULK_ARGUMENTS_MAX = COMMAND_ARGUMENTS_MAX
 """The argument limit for commands that take long lists of keys or members. Their handlers must yield regularly."""
+PROGRAM_ARGUMENTS_MAX: Final = 1_024
+"""A longer program runs on the client's node, where it can pause."""
 
 _NO_ARGUMENTS: Final = slice(0)
+_OVERWRITES: Final = frozenset(["set", "setex", "psetex", "mset"])
 _POP_SUFFIX: Final = rb"pop(min|max)?\b"
 """Scripts often compute a pop's name, as in `side .. "pop"`."""
 
@@ -48,23 +52,14 @@ class Command:
         group: str = "generic",
         lists: bool = False,
         count_at: int = 0,
+        run: Callable[[Any, list[bytes]], Coroutine[Any, Any, bytes]] | None = None,
         **traits: Unpack[Traits],
     ) -> None:
         self.name = name
         """The name in lower case, as COMMAND shows it."""
         self.handler = handler
-        self.run: Callable[[Any, list[bytes]], Coroutine[Any, Any, bytes]] | None = None
+        self.run = run
         """The command as a `call.DataCommand`. None if transactions and scripts cannot run it."""
-        self.in_sequence: Command | None = None
-        """A variant of the command that can be sent to the leader in an ordered batch with its neighbours in a pipeline
-        (see `leader.routes`). None if the command must run alone.
-        """
-        self.joined: Command | None = None
-        """A variant that can run in one batch with its neighbours on an always-writable key, or None."""
-        self.merged: Command | None = None
-        """A variant that can overwrite several always-writable keys in one step with its neighbours, or None."""
-        self.in_run: Command | None = None
-        """A variant that can start with its neighbours on other always-writable keys of its tag, or None."""
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max
@@ -97,40 +92,54 @@ class Command:
         self.members = order[1]
         """The command's kind, which decides what it must wait for (see `pipeline`), and the slice of its arguments that
         names the members it changes."""
+        self.keeps_place = self.kind != NO_KEYS or "keeps_place" in traits
+        """True if an ordered pipeline must wait for the command."""
+        need = traits.get("need", Need.ADMIN)
+        self.may_be_action = not (first_key or need in (Need.NOTHING, Need.ADMIN) or "pubsub" in flags)
+        """True if some form of the command may be an operator's action (`audited_actions`)."""
+        self._derive_routes(traits)
+
+    def _derive_routes(self, traits: Traits) -> None:
+        """Record which routes the declaration allows (`routes.choice`)."""
+        self.never_writes = "write" not in self.flags
+        is_native = self.name.startswith("kv.")
+        self.fast_path: FastPath | None = traits.get("fast_path")
+        self.may_travel = self.run is not None and self.first_key > 0 and BLOCKING not in self.flags
+        """True for a data command on keys that does not block. A leader can run it as a program."""
+        # A KV command may state a deadline, which a program does not have.
+        self.may_travel_alone = self.may_travel and not (is_native or (self.never_writes and self.on_one_key))
+        program_max = ISOLATED_KEYS_MAX + 1 if self.never_writes and self.last_key < 0 else PROGRAM_ARGUMENTS_MAX
+        self.program_arguments_max = 0 if "stays_with_client" in traits else program_max
+        # SORT and GEORADIUS have a second key if they write.
+        self.is_one_get = self.script is None and (self.never_writes or "sources" in traits)
+        """True if on one key the command is a single get."""
+        self.is_one_put: bool | ArgumentTest = traits.get("is_one_put", "order" in traits)
+        self.is_always_one_put = self.is_one_put is True and self.on_one_key
+        self.joins_batches = traits.get("joins_batches", self.kind > CHANGES)
+        self.runs_on_copies = self.run is not None and self.first_key > 0 and not is_native
+        """True if a batch on one always-writable key can include it (`one_key`). KV commands need all versions."""
+        # A pop runs alone, because only then can this node put its elements back (`pops`).
+        may_share = self.runs_on_copies and not (self.lists or self.is_pop or "stays_with_client" in traits)
+        self.may_join = may_share and self.target_database is None
+        self.is_overwrite = self.name in _OVERWRITES
+        self.may_join_run = may_share and self.on_one_key and (self.is_overwrite or self.reads_keys)
+        self.may_merge = self.name == "mset"
 
     @property
     def arity(self) -> int:
         """Redis's arity: the number of arguments, or the negated minimum if the number varies."""
         return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
 
-    @property
-    def runs_on_copies(self) -> bool:
-        """True if a batch on one always-writable key can include it (`one_key`). KV commands need all versions."""
-        return self.run is not None and self.first_key > 0 and not self.name.startswith("kv.")
-
     def wrong_arity_error(self, count: int) -> bytes:
         limit = f": it takes at most {self.arguments_max}" if count > self.arguments_max >= USUAL_ARGUMENTS_MAX else ""
         return replies.error("ERR", f"wrong number of arguments for '{self.name}' command{limit}")
 
-    def handled_by(self, handler: Handler) -> Command:
-        """Return a copy of this command with another handler."""
-        command = Command(
-            self.name,
-            handler,
-            self.arguments_min,
-            self.arguments_max,
-            self.summary,
-            self.flags,
-            self.first_key,
-            self.last_key,
-            self.key_step,
-            self.group,
-            self.lists,
-            self.count_at,
-            **self.traits,
-        )
-        command.run = self.run
-        return command
+    def fits_fast_path(self, arguments: list[bytes]) -> bool:
+        fast_path = self.fast_path
+        if fast_path is None:
+            return False
+        more_count = len(arguments) - self.arguments_min
+        return not more_count or (more_count == 2 and arguments[self.arguments_min] in fast_path.options)
 
     def keys(self, arguments: list[bytes]) -> list[bytes]:
         """Return the arguments that are names of keys."""
@@ -191,6 +200,13 @@ ADMIN = ("admin", "loading", "stale")
 """The flags that COMMAND reports for an administrative command."""
 CONNECTION = ("noscript", "loading", "stale", "fast")
 """The flags that COMMAND reports for a command on the connection itself."""
+
+
+def argument_bytes_of(arguments: list[bytes]) -> int:
+    size = 0
+    for argument in arguments:
+        size += len(argument)
+    return size
 
 
 def direct_command(

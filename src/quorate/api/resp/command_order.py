@@ -1,109 +1,127 @@
-"""Starts each command of a connection as soon as the earlier ones allow it. `tickets` and `pipeline` have the rules."""
+"""Chooses each command's route (`routes`), and starts it as soon as the earlier commands allow it (`tickets`)."""
 
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import may_use_internal_key
-from quorate.api.resp.command import Command
+from quorate.api.resp.command import Command, argument_bytes_of
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeoutPassed
-from quorate.api.resp.ordering.tickets import argument_bytes_of, expects_neighbours, ticket_for
+from quorate.api.resp.ordering import tickets
 from quorate.api.resp.rights import is_known_allowed
+from quorate.api.resp.routes.choice import Facts, Route, choose_route, is_unordered_read
+from quorate.api.resp.routes.facts import facts_alone, facts_in_order, facts_in_pipeline
+from quorate.api.resp.routes.runners import run_on_route
 from quorate.api.resp.traffic.pipeline import (
     ALL_KEYS,
+    CHANGES,
     IN_READ_RUN,
     IN_SEQUENCE,
     IN_SET_RUN,
     JOINED,
     MERGED,
     NO_KEYS,
+    READS,
+    STREAK,
     PendingReply,
     Ticket,
 )
 from quorate.base import limits
-from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure
 from quorate.base.keyspace import hashed_part
 
 
 def run(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
-    """Run a valid command, now or when its turn comes."""
+    """Run a valid command, now or when its turn comes. One whose lane is free needs no `Ticket`."""
     pipeline = connection.pipeline
+    lane: bytes | None = None
+    tagged = b""
+    is_small = len(arguments) <= limits.PIPELINE_REQUEST_ARGUMENTS
     if pipeline.is_ordered:
-        _run_ordered(connection, command, arguments)
-    elif pipeline.streak is not None and _keeps_place(command):
-        _run_in_order(connection, command, arguments)
-    elif command.kind == NO_KEYS or pipeline.unordered:
-        start(connection, command, arguments)
-    elif len(arguments) > limits.PIPELINE_REQUEST_ARGUMENTS or (command.is_pop and pipeline.pending):
-        _run_in_order(connection, command, arguments)
-    elif command.on_one_key:
-        _run_on_one_key(connection, command, arguments)
-    else:
-        _run_in_order(connection, command, arguments)
-
-
-def _run_on_one_key(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
-    pipeline = connection.pipeline
-    name = connection.state.canonical_name_of(arguments[1])
-    lane = hashed_part(name)
-    tagged = b"" if len(lane) == len(name) else name
-    if pipeline.key_order.free(lane) and not (tagged and expects_neighbours(connection)):
-        _start_alone(connection, lane, tagged, command, arguments)
-    else:
-        _run_in_order(connection, command, arguments)
-
-
-def _keeps_place(command: Command) -> bool:
-    return command.kind != NO_KEYS or "keeps_place" in command.traits
-
-
-def _run_ordered(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
-    """Run a command on a connection that keeps all commands in order. A command that is not pipelined starts
-    directly, without joining a batch."""
-    pipeline = connection.pipeline
-    if not _keeps_place(command):
-        start(connection, command, arguments)
-    elif connection.flow.parser.has_more or not pipeline.key_order.is_idle() or pipeline.sequence.refusal is not None:
-        _run_in_order(connection, command, arguments)
-    elif command.on_one_key and len(arguments) <= limits.PIPELINE_REQUEST_ARGUMENTS:
-        _start_alone(connection, ALL_KEYS, b"", command, arguments)
-    else:
-        _run_in_order(connection, command, arguments)
-
-
-def _start_alone(
-    connection: RespConnection, lane: bytes, tagged: bytes, command: Command, arguments: list[bytes]
-) -> None:
-    """Start a command whose lane no other command is using, so that it needs no `Ticket`."""
-    start(connection, command, arguments)
-    pending = connection.pipeline.pending[-1]
-    if pending.body is None:
+        if command.keeps_place:
+            is_pipelined = connection.flow.parser.has_more or not pipeline.key_order.is_idle()
+            if is_pipelined or pipeline.sequence.refusal is not None or not (command.on_one_key and is_small):
+                _run_in_order(connection, command, arguments, is_pipelined)
+                return
+            lane = ALL_KEYS
+    elif pipeline.streak is not None and command.keeps_place:
+        _run_in_pipeline(connection, command, arguments)
+        return
+    elif command.kind != NO_KEYS and not pipeline.unordered:
+        if not (command.on_one_key and is_small) or (command.is_pop and pipeline.pending):
+            _run_in_pipeline(connection, command, arguments)
+            return
+        name = connection.state.canonical_name_of(arguments[1]) if connection.state.database else arguments[1]
+        lane = hashed_part(name)
+        tagged = b"" if len(lane) == len(name) else name
+        if not pipeline.key_order.free(lane) or (tagged and tickets.expects_neighbours(connection)):
+            _run_in_pipeline(connection, command, arguments)
+            return
+    facts = facts_alone(connection, command, arguments)
+    start(connection, command, arguments, choose_route(command, arguments, facts), facts)
+    if lane is not None and (pending := pipeline.pending[-1]).body is None:
         pending.key = lane
         pending.tagged = tagged
         pending.kind = command.kind
-        connection.pipeline.key_order.alone[lane] = pending
+        pipeline.key_order.alone[lane] = pending
 
 
-def _run_in_order(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
-    ticket = ticket_for(connection, command, arguments)
-    run_with_ticket(connection, _variant_for(command, ticket.kind) or command, arguments, ticket)
+def _run_in_order(connection: RespConnection, command: Command, arguments: list[bytes], is_pipelined: bool) -> None:
+    """Run a command with a ticket, on a connection that keeps all commands in order."""
+    if command.is_message and tickets.may_be_overtaken(connection):
+        _run_message(connection, command, arguments)
+        return
+    if is_pipelined:
+        facts = facts_in_order(connection, command, arguments)
+    else:
+        facts = facts_alone(connection, command, arguments)
+    route = choose_route(command, arguments, facts)
+    kind = _ticket_kind_of(route, CHANGES)
+    if kind == CHANGES and is_pipelined and is_unordered_read(command, facts):
+        kind = READS
+    elif kind == JOINED and command.kind != READS:
+        connection.pipeline.last_joined_key = facts.key
+    ticket = tickets.ticket_in_order(connection, command, arguments, kind)
+    run_with_ticket(connection, command, arguments, route, facts, ticket)
 
 
-def _variant_for(command: Command, kind: int) -> Command | None:
-    if kind == IN_SEQUENCE:
-        return command.in_sequence
-    if kind == JOINED:
-        return command.joined
-    if kind == MERGED:
-        return command.merged
-    return command.in_run if _is_in_run(kind) else None
+def _run_in_pipeline(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    """Run a command with a ticket, on a connection that keeps the commands of each key in order."""
+    if command.is_message and tickets.may_be_overtaken(connection):
+        _run_message(connection, command, arguments)
+        return
+    pipeline = connection.pipeline
+    ticket = tickets.keyed_ticket(connection, command, arguments)
+    if pipeline.streak is not None and pipeline.key_order.free(STREAK):
+        pipeline.streak = None
+    facts = facts_in_pipeline(connection, command, arguments, ticket)
+    route = choose_route(command, arguments, facts)
+    kind = _ticket_kind_of(route, ticket.kind)
+    ticket = tickets.ticket_in_pipeline(connection, command, arguments, ticket, kind, facts.group)
+    run_with_ticket(connection, command, arguments, route, facts, ticket)
 
 
-def _is_in_run(kind: int) -> bool:
-    return kind in (IN_SET_RUN, IN_READ_RUN)
+def _run_message(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    facts = facts_alone(connection, command, arguments)
+    route = choose_route(command, arguments, facts)
+    run_with_ticket(connection, command, arguments, route, facts, tickets.message_ticket(connection.pipeline))
 
 
-def run_with_ticket(connection: RespConnection, command: Command, arguments: list[bytes], ticket: Ticket) -> None:
+def _ticket_kind_of(route: Route, otherwise: int) -> int:
+    """The commands of a route that keeps their order may start together."""
+    if route is Route.SEQUENCE or route is Route.SINGLE_REQUEST:
+        return IN_SEQUENCE
+    if route is Route.JOINED:
+        return JOINED
+    if route is Route.MERGED:
+        return MERGED
+    if route is Route.SET_RUN:
+        return IN_SET_RUN
+    return IN_READ_RUN if route is Route.READ_RUN else otherwise
+
+
+def run_with_ticket(
+    connection: RespConnection, command: Command, arguments: list[bytes], route: Route, facts: Facts, ticket: Ticket
+) -> None:
     """Run a command once the earlier commands that its ticket names allow it."""
     pipeline = connection.pipeline
     ticket.account = connection.state.account
@@ -111,13 +129,15 @@ def run_with_ticket(connection: RespConnection, command: Command, arguments: lis
     pipeline.held_bytes += ticket.held_bytes
     pipeline.in_flight += ticket.more_requests
     if pipeline.key_order.enter(ticket):
-        _start_unless_refused(connection, command, arguments, ticket)
+        _start_unless_refused(connection, command, arguments, route, facts, ticket)
         _on_command_started(connection, ticket, pipeline.pending[-1])
     else:
-        _hold_back(connection, ticket, command, arguments)
+        _hold_back(connection, command, arguments, route, facts, ticket)
 
 
-def _start_unless_refused(connection: RespConnection, command: Command, arguments: list[bytes], ticket: Ticket) -> None:
+def _start_unless_refused(
+    connection: RespConnection, command: Command, arguments: list[bytes], route: Route, facts: Facts, ticket: Ticket
+) -> None:
     """Start a command, or fail it if an earlier failure makes the pipeline refuse the rest. EXEC checks that
     itself, because it may have to fail several elements of its reply."""
     pipeline = connection.pipeline
@@ -125,7 +145,7 @@ def _start_unless_refused(connection: RespConnection, command: Command, argument
     if ticket.sequence is not None:
         pipeline.joined_sequence = ticket.sequence
     if refusal is None or command.name == "exec" or _precedes_refusal(ticket):
-        start(connection, command, arguments)
+        start(connection, command, arguments, route, facts)
     else:
         connection.reply(replies.failure(refusal))
 
@@ -145,7 +165,9 @@ def _on_command_started(connection: RespConnection, ticket: Ticket, pending: Pen
         connection.pipeline.finish(ticket, pending.body)
 
 
-def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arguments: list[bytes]) -> None:
+def _hold_back(
+    connection: RespConnection, command: Command, arguments: list[bytes], route: Route, facts: Facts, ticket: Ticket
+) -> None:
     """Reserve the reply's place for a command that must wait. It later runs as the user who sent it, even if
     another user has logged in since."""
     pipeline = connection.pipeline
@@ -158,7 +180,7 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
     pipeline.held_bytes += size
     place = ticket.place = connection.pending_reply()
     # A waiting command has no request in flight. Those of a run still count, because all of them start at once.
-    reserved = int(_is_in_run(ticket.kind))
+    reserved = int(ticket.kind in (IN_SET_RUN, IN_READ_RUN))
     pipeline.in_flight += reserved - 1
 
     def start_late() -> None:
@@ -175,7 +197,7 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
         if now_ms - max(arrived_ms, pipeline.waiter_started_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
             # Record the progress: waiting commands do not time out as long as their queue advances.
             pipeline.waiter_started_ms = now_ms
-            _start_unless_refused(connection, command, arguments, ticket)
+            _start_unless_refused(connection, command, arguments, route, facts, ticket)
         else:
             connection.reply(replies.failure(Failure("overloaded", QUEUE_TIMEOUT_MESSAGE)))
         state.resp3 = resp3
@@ -196,8 +218,8 @@ def _hold_back(connection: RespConnection, ticket: Ticket, command: Command, arg
         connection.when_reply_is_next(place, on_replies_sent)
 
 
-def start(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
-    """Check the user's rights, and call the command's handler. Every command passes through here."""
+def start(connection: RespConnection, command: Command, arguments: list[bytes], route: Route, facts: Facts) -> None:
+    """Check the user's rights, and start the command's route. Every command passes through here."""
     pipeline = connection.pipeline
     state = connection.state
     memory = connection.server.memory
@@ -207,7 +229,7 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
     is_replay = False
     if not usage.direct:
         connection.read_clock()
-        # An EXEC that `batches` has inserted only fetches a stored reply, so it stays out of the statistics.
+        # An EXEC that `exec_plans` has inserted only fetches a stored reply, so it stays out of the statistics.
         is_replay = bool(connection.prepared) and command.name == "exec"
     started_ms = connection.clock_ms
     try:
@@ -218,10 +240,8 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
                 usage.rejected += 1
                 connection.reply(denied)
                 return
-        is_abandoned = connection.presence.has_given_up and "write" in command.flags
-        handler = _refuse_abandoned if is_abandoned else command.handler
         pipeline.started_on_keys += int(command.kind != NO_KEYS)
-        handler(connection, arguments)
+        run_on_route(connection, command, arguments, route, facts)
         if memory.reading_bytes > read_before:
             pipeline.pending[-1].hold(memory.reading_bytes - read_before)
     except CallerError as error:
@@ -242,7 +262,3 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes]) 
         elif not usage.waits:
             connection.measure(usage, arguments, started_ms, pending.body)
         usage.calls += 1
-
-
-def _refuse_abandoned(connection: RespConnection, arguments: list[bytes]) -> None:
-    connection.reply(replies.failure(ABANDONED))

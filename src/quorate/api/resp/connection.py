@@ -79,7 +79,7 @@ class RespConnection(Client):
         self.tracker: Tracker | None = None  # Set while CLIENT TRACKING is on.
         self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
-        """The replies of a finished transaction, which `batches` sends in order among the other replies of its MULTI.
+        """The replies of a finished transaction, which `exec_plans` sends in order among its MULTI's other replies.
         An entry can also be a function that starts the transaction."""
         self.presence = presence
         self.session_settings = Settings(client=self.number, presence=presence)

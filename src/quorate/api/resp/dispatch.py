@@ -2,10 +2,8 @@
 
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import check_queued
-from quorate.api.resp.client_state import CONSISTENT_READS
 from quorate.api.resp.command import Command
 from quorate.api.resp.command_order import run
-from quorate.api.resp.commands.local_reads import local_form
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.tracking import Tracker
 from quorate.api.resp.traffic.pipeline import READS, QueuedCommands
@@ -27,8 +25,7 @@ def dispatch(connection: RespConnection, arguments: list[bytes]) -> None:
     else:
         if command.kind > READS:
             connection.state.note_write(command, arguments)
-        is_consistent = connection.state.reads == CONSISTENT_READS
-        run(connection, command if is_consistent else local_form(connection, command, arguments), arguments)
+        run(connection, command, arguments)
 
 
 def _track_arrival(connection: RespConnection, tracker: Tracker, command: Command, arguments: list[bytes]) -> None:

@@ -1,6 +1,6 @@
 """Runs EXEC. All queued commands on keys of `conflicts=none` buckets form one transaction (`data.transactions`).
 
-A batch that names an always-writable key runs by its shape (`shapes`), or is refused.
+The plan finds the shape of the batch (`shapes`), by which `routes.choice` chooses its route.
 
 KV commands and commands on all keys cannot join a transaction.
 They run after the transaction, or before it if the transaction depends on them. If one would have to run in
@@ -33,9 +33,12 @@ from quorate.api.resp.ordering.joined_commands import JoinedCommand, join
 from quorate.api.resp.ordering.tickets import ticket_for_multi, ticket_for_one_key, ticket_on_all_keys
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.pops import run_until_outcome_known
+from quorate.api.resp.routes.choice import Facts, Place, Route, choose_route
+from quorate.api.resp.routes.facts import facts_of_exec
 from quorate.api.resp.shapes import several_keys
 from quorate.api.resp.shapes.classify import Shape, ShapeFinder
-from quorate.api.resp.traffic.pipeline import JOINED, NO_KEYS, QueuedCommands
+from quorate.api.resp.traffic.pipeline import NO_KEYS, QueuedCommands, Ticket
+from quorate.api.resp.traits import Handler
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -48,12 +51,12 @@ from quorate.data.rights import Need
 from quorate.data.run_command import outcome_of, run_command
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
+from quorate.values.transactions.protocol import Group
 
 EXEC: Final = b"EXEC"
 _COMMANDS_PER_STEP: Final = 1_024
 _ARGUMENTS_PER_STEP: Final = 8_192
-_IN_SEQUENCE_BYTES_MAX: Final = 16 * limits.KIB
-"""A larger MULTI runs alone, so that the waiting ones of a pipeline hold little memory."""
+_NO_FACTS: Final = Facts(Place.ALONE)
 _CANNOT_JOIN_TRANSACTION: Final = (
     "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. This applies to KV "
     "commands, commands on all keys, and commands that also use a key of an always-writable bucket. Send it before "
@@ -77,15 +80,14 @@ class _KeyUsage(NamedTuple):
 
 
 class _ExecPlan(NamedTuple):
-    transaction: _TransactionPart | None
+    transaction: _TransactionPart
     first: int
     """How many commands run before the transaction."""
     again: list[list[bytes]]
     """The commands that the connection must replay, running them as usual. Empty if the transaction starts
     immediately."""
     replay_bytes: int
-    refusal: bytes = b""
-    """The reply if the batch cannot run."""
+    shape: Shape
 
 
 class _KeyUsages:
@@ -118,10 +120,6 @@ class _TransactionPart(NamedTuple):
     """The positions in the batch of the commands that form the transaction."""
     publishing: list[int]
     """The positions of the PUBLISH commands."""
-    one_key: Key | None = None
-    """Set if the commands are a batch on this always-writable key (`one_key`)."""
-    on_several_keys: several_keys.Runner | None = None
-    """Runs the commands if they use several always-writable keys (`shapes.several_keys`)."""
 
 
 def run_queued(connection: RespConnection, queued: QueuedCommands, watched: Mapping[Key, Context]) -> None:
@@ -136,7 +134,7 @@ def run_queued(connection: RespConnection, queued: QueuedCommands, watched: Mapp
         and _are_all_consistent(connection, queued.keys)
     ):
         whole = _TransactionPart(queued.keys, list(range(len(commands))), [])
-        _ExecRunner(commands, queued.held_bytes, 0, whole, watched, b"*%d\r\n" % len(commands)).start(connection)
+        _start_exec_plan(queued, _ExecPlan(whole, 0, [], 0, Shape.TRANSACTION), watched, connection)
         return
     if len(commands) <= _COMMANDS_PER_STEP and sum(map(len, commands)) <= _ARGUMENTS_PER_STEP:
         _start_exec_plan(queued, finished(_plan_exec(connection, commands, watched)), watched, connection)
@@ -149,8 +147,13 @@ def run_queued(connection: RespConnection, queued: QueuedCommands, watched: Mapp
         connection.flow.parser.replay([[EXEC]], held_bytes_of([EXEC]))
         return b""
 
-    command = Command("exec", handler_of(prepare), 1, 1, "", WRITE, need=Need.NOTHING)
-    run_with_ticket(connection, command, [EXEC], ticket_on_all_keys(connection))
+    _run_step(connection, handler_of(prepare), ticket_on_all_keys(connection))
+
+
+def _run_step(connection: RespConnection, handler: Handler, ticket: Ticket) -> None:
+    """Run a step of EXEC like a write command, once its ticket allows it."""
+    step = Command("exec", handler, 1, 1, "", WRITE, need=Need.NOTHING)
+    run_with_ticket(connection, step, [EXEC], Route.HANDLER, _NO_FACTS, ticket)
 
 
 def _are_all_consistent(connection: RespConnection, keys: dict[Key, None]) -> bool:
@@ -179,15 +182,13 @@ def _plan_exec(
     uses = yield from _key_usages_of(connection, commands, finder)
     if uses is None:
         return None
-    if finder.shape() is Shape.ONE_KEY:
+    shape = finder.shape()
+    if shape is not Shape.ORDINARY:
         assert finder.available_key is not None
-        return (yield from _plan_on_one_key(connection, commands, finder.available_key))
-    if finder.shape() is Shape.NOT_ATOMIC:
-        assert finder.available_key is not None
-        return _ExecPlan(None, 0, [], 0, several_keys.refusal_for(finder.available_key))
-    if finder.shape() in (Shape.OVERWRITES, Shape.READS):
-        run = several_keys.run_reads if finder.shape() is Shape.READS else several_keys.run_overwrites
-        return _ExecPlan(_TransactionPart({}, finder.places, finder.publishing, on_several_keys=run), 0, [], 0)
+        if shape is Shape.ONE_KEY:
+            return (yield from _plan_on_one_key(connection, commands, finder.available_key))
+        keys: dict[Key, None] = {finder.available_key: None} if shape is Shape.NOT_ATOMIC else {}
+        return _ExecPlan(_TransactionPart(keys, finder.places, finder.publishing), 0, [], 0, shape)
     # After READONLY, a lone read would run outside a transaction, and so could be old.
     may_be_old = connection.state.reads != CONSISTENT_READS and any(use.can_join_transaction for use in uses.values())
     transaction = yield from _transaction_of(
@@ -199,15 +200,23 @@ def _plan_exec(
         if watched or any(use.keys for use in uses.values()):
             raise
         transaction = None
-        first = 0
-    again = commands if transaction is None else [*commands[:first], [EXEC]] if first else []
-    return _ExecPlan(transaction, first, again, (yield from _measure_commands(again)))
+    if transaction is None:
+        return (yield from _plan_replay(commands))
+    again = [*commands[:first], [EXEC]] if first else []
+    return _ExecPlan(transaction, first, again, (yield from _measure_commands(again)), Shape.TRANSACTION)
+
+
+def _plan_replay(commands: list[list[bytes]]) -> Divided[_ExecPlan]:
+    """Plan a batch that needs no transaction."""
+    return _ExecPlan(
+        _TransactionPart({}, [], []), 0, commands, (yield from _measure_commands(commands)), Shape.ORDINARY
+    )
 
 
 def _plan_on_one_key(connection: RespConnection, commands: list[list[bytes]], key: Key) -> Divided[_ExecPlan]:
     """Plan a batch on one always-writable key. Raises `CallerError`."""
     table = connection.server.commands.all
-    part = _TransactionPart({key: None}, [], [], key)
+    part = _TransactionPart({key: None}, [], [])
     first = 0
     outside: list[str] = []
     for place, arguments in enumerate(commands):
@@ -225,9 +234,9 @@ def _plan_on_one_key(connection: RespConnection, commands: list[list[bytes]], ke
     if outside and len(outside) + len(part.places) > 1:
         raise CallerError(_CANNOT_JOIN_TRANSACTION.format(outside[0]))
     if outside or (len(part.places) == 1 and not part.publishing):
-        return _ExecPlan(None, 0, commands, (yield from _measure_commands(commands)))
+        return (yield from _plan_replay(commands))
     again = [*commands[:first], [EXEC]] if first else []
-    return _ExecPlan(part, first, again, (yield from _measure_commands(again)))
+    return _ExecPlan(part, first, again, (yield from _measure_commands(again)), Shape.ONE_KEY)
 
 
 def _key_usages_of(
@@ -275,20 +284,26 @@ def _key_usages_of(
 def _start_exec_plan(
     queued: QueuedCommands, plan: _ExecPlan | None, watched: Mapping[Key, Context], connection: RespConnection
 ) -> None:
-    if plan is None or plan.refusal:
-        connection.reply(replies.failure(BECOMING_CONFLICTS_NONE) if plan is None else plan.refusal)
+    if plan is None:
+        connection.reply(replies.failure(BECOMING_CONFLICTS_NONE))
         return
     commands = queued.commands
+    part = plan.transaction
+    must_run_alone = bool(watched) or len(part.places) + len(part.publishing) < len(commands)
+    facts = facts_of_exec(connection, queued, plan.shape, part.keys, must_run_alone)
+    route = choose_route(connection.server.commands.all[EXEC], [EXEC], facts)
     header = b"*%d\r\n" % len(commands)
-    if plan.transaction and not plan.first:
-        _ExecRunner(commands, queued.held_bytes, 0, plan.transaction, watched, header).start(connection)
-        return
-    connection.reply(header)
-    if plan.transaction:
-        connection.prepared = deque(
-            [_ExecRunner(commands, queued.held_bytes, plan.first, plan.transaction, watched, b"").start]
-        )
-    connection.flow.parser.replay(plan.again, plan.replay_bytes)
+    if route is Route.REFUSED:
+        connection.reply(several_keys.refusal_for(next(iter(part.keys))))
+    elif route is Route.REPLAY:
+        connection.reply(header)
+        connection.flow.parser.replay(plan.again, plan.replay_bytes)
+    elif plan.first:
+        connection.reply(header)
+        connection.prepared = deque([_ExecRunner(queued, plan, watched, b"", route, facts.group).start])
+        connection.flow.parser.replay(plan.again, plan.replay_bytes)
+    else:
+        _ExecRunner(queued, plan, watched, header, route, facts.group).start(connection)
 
 
 def _manages_scripts(command: Command) -> bool:
@@ -369,68 +384,52 @@ class _ExecRunner:
 
     def __init__(
         self,
-        commands: list[list[bytes]],
-        held_bytes: int,
-        first: int,
-        transaction: _TransactionPart,
+        queued: QueuedCommands,
+        plan: _ExecPlan,
         watched: Mapping[Key, Context],
         header: bytes,
+        route: Route,
+        group: Group,
     ) -> None:
         """`header` is the array header of EXEC's reply, or empty if that has been sent already."""
-        self._commands = commands
-        self._held_bytes = held_bytes
-        self._first = first
-        self._transaction = transaction
+        self._commands = queued.commands
+        self._held_bytes = queued.held_bytes
+        self._first = plan.first
+        self._transaction = plan.transaction
+        self._route = route
+        self._group = group
         self._watched = watched
         self._header = header
         self._replies: dict[int, bytes] = {}
         """The replies so far, by the position of their command."""
         self._replies_bytes = 0
         self._messages: MultiMessages | None = None
-        self._places = transaction.places
+        self._places = plan.transaction.places
         """The positions of the transaction's commands and messages."""
-        self._is_in_sequence = False
-        self._is_joined = False
 
     def start(self, connection: RespConnection) -> None:
-        if not self._may_join_sequence(connection):
-            ticket = ticket_on_all_keys(connection)
-        elif self._transaction.one_key is None:
-            ticket = ticket_for_multi(connection, self._commands, list(self._transaction.keys))
-        else:
+        if self._route is Route.SEQUENCE:
+            ticket = ticket_for_multi(connection, self._commands, self._group)
+        elif self._route is Route.JOINED:
             ticket = ticket_for_one_key(connection, self._commands)
-        self._is_in_sequence = ticket.sequence is not None
-        self._is_joined = ticket.kind == JOINED
-        command = Command("exec", self._send, 1, 1, "", WRITE, need=Need.NOTHING)
-        run_with_ticket(connection, command, [EXEC], ticket)
-
-    def _may_join_sequence(self, connection: RespConnection) -> bool:
-        """True for a small, pipelined MULTI that is all one transaction, and so needs no replay (`leader.routes`)."""
-        if self._transaction.on_several_keys is not None:
-            return False
-        is_pipelined = connection.flow.parser.has_more or not connection.pipeline.key_order.is_idle()
-        if not is_pipelined or self._watched or len(self._commands) > _COMMANDS_PER_STEP:
-            return False
-        if len(self._transaction.places) + len(self._transaction.publishing) < len(self._commands):
-            return False
-        is_small = self._held_bytes <= _IN_SEQUENCE_BYTES_MAX
-        # A client that leaves would lose the elements of all pops under way.
-        return is_small and not any(map(connection.server.may_pop, self._commands))
+        else:
+            ticket = ticket_on_all_keys(connection)
+        _run_step(connection, self._send, ticket)
 
     def _send(self, connection: RespConnection, arguments: list[bytes]) -> None:
         sent = SentMulti(connection, self._on_leader_result)
         sent.pending.hold(self._held_bytes)
         refusal = connection.pipeline.sequence.refusal
-        if self._transaction.on_several_keys is not None:
+        if self._route in (Route.MULTI_PUT, Route.SNAPSHOT):
             self._on_leader_result(sent, refusal)
             return
         if self._transaction.publishing and len(self._commands) <= _COMMANDS_PER_STEP:
             self._messages = MultiMessages(sent.new_call(), self._commands, self._first, set(self._places))
             self._places = sorted([*self._places, *self._messages.by_place])
-        if len(self._places) <= _COMMANDS_PER_STEP and self._transaction.one_key is None:
+        if len(self._places) <= _COMMANDS_PER_STEP and self._route in (Route.PROGRAM, Route.SEQUENCE):
             sent.set_commands([self._commands[place] for place in self._places], self._transaction.keys, self._watched)
         if refusal is None:
-            sent.send(self._is_in_sequence)
+            sent.send(self._route is Route.SEQUENCE)
         else:
             sent.end(refusal)
 
@@ -492,7 +491,8 @@ class _ExecRunner:
         return self._header
 
     async def _run_transaction(self, call: Call) -> Failure | None:
-        if (run := self._transaction.on_several_keys) is not None:
+        if self._route in (Route.MULTI_PUT, Route.SNAPSHOT):
+            run = several_keys.run_reads if self._route is Route.SNAPSHOT else several_keys.run_overwrites
             found = await outcome_of(call, until_served(call, run, [self._commands[place] for place in self._places]))
             if isinstance(found, Failure):
                 return found
@@ -509,7 +509,7 @@ class _ExecRunner:
             step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
             for place in self._places:
                 if place in messages:
-                    if not self._is_joined:
+                    if self._route is not Route.JOINED:
                         workspace.after_commit.append((inside, messages[place]))
                     continue
                 arguments = self._commands[place]
@@ -526,13 +526,13 @@ class _ExecRunner:
                     await inside.pause()
                     step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
 
-        key = self._transaction.one_key
-        if key is None:
+        if self._route in (Route.PROGRAM, Route.SEQUENCE):
             return await outcome_of(call, run_until_outcome_known(call, self._transaction.keys, body, self._watched))
+        key = next(iter(self._transaction.keys))
         places = self._transaction.places
         access = combined_access([access_of(table.all[self._commands[place][0].upper()]) for place in places])
         alone = partial(run_on_one_key, call, key, body, access)
-        if not self._is_joined:
+        if self._route is not Route.JOINED:
             return await outcome_of(call, alone())
         failure: Failure | None = await steps.Wait(
             lambda reply: join(JoinedCommand(call, key, access, body, alone, reply))

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from quorate.api.resp.call import Call, await_own_messages, until_served
 from quorate.api.resp.command import Command
@@ -11,13 +10,11 @@ from quorate.data.keys import Key
 from quorate.data.session import Operation
 from quorate.data.transactions.one_key import Access, atomically_on_key
 
-_OVERWRITES: Final = frozenset(["set", "setex", "psetex", "mset"])
-
 
 def access_of(command: Command) -> Access:
     if command.reads_keys:
         return Access.READ
-    return Access.OVERWRITE if command.name in _OVERWRITES else Access.UPDATE
+    return Access.OVERWRITE if command.is_overwrite else Access.UPDATE
 
 
 def combined_access(accesses: list[Access]) -> Access:

@@ -8,7 +8,7 @@ that the node must put back if the client has gone, and announces the keyspace e
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 from quorate.api.resp.scripting.scripts import Script
 from quorate.data.events import Events, EventsOf
@@ -26,6 +26,18 @@ NeedOf = Callable[[list[bytes]], Need | bytes | Buckets | list[Buckets]]
 ConsensusOf = Callable[[list[bytes], list[Key]], tuple[list[Key], str]]
 """Given a command's arguments and keys, returns the keys that need `conflicts=none`, and how the error begins."""
 ArgumentTest = Callable[[list[bytes]], bool]
+FastHandler = Callable[[Any, list[bytes]], bool]
+"""Like a `Handler`, but it returns False, and does nothing, if an argument is too large for it."""
+
+
+class FastPath(NamedTuple):
+    """Runs the shortest form of a command as one get or put, without a session (`commands.plain`)."""
+
+    alone: FastHandler
+    in_sequence: FastHandler | None = None
+    in_read_run: Handler | None = None
+    options: tuple[bytes, ...] = ()
+    """It also serves the shortest form with one of these options and its value."""
 
 
 class Pops(Enum):
@@ -92,15 +104,14 @@ class Traits(TypedDict, total=False):
     keeps_place: bool
     """True if the command names no key, but affects later commands, so that an ordered pipeline must wait for it."""
     is_one_put: bool | ArgumentTest
-    """True if on one key the command is a single put, which is cheaper than a batch of one (`leader.routes`). `order`
+    """True if on one key the command is a single put, which is cheaper than a batch of one (`routes.choice`). `order`
     implies it. Any other write runs whole at its leader, where it cannot lose a race."""
     joins_batches: bool
     """True if on a busy node such a put is cheaper in a shared batch. That is the default for changes of members and
     counters. Writes of whole values cost more there."""
     stays_with_client: bool
     """True if outside MULTI it runs on the client's node, which checks until the commit that the client is there."""
-    fast_path: Callable[[Handler, bool], Handler]
-    """Given the general handler, and True for an ordered pipeline, returns a faster handler (`commands.plain`)."""
+    fast_path: FastPath
 
     # Effects.
     pops: Pops

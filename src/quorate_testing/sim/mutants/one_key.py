@@ -29,7 +29,7 @@ WHY_THESE_OPTIONS: Final = "only this workload races key transactions"
 @mutant("A MULTI on one key runs command by command.", (ALL_OR_NOTHING, COLLECTED), HEALTHY, WHY_THESE_OPTIONS)
 def a_multi_on_one_key_interleaves(patches: Patches) -> None:
     def plan_each_command_alone(connection: object, commands: list[list[bytes]], key: object) -> Divided[object]:
-        return exec_plans._ExecPlan(None, 0, commands, (yield from exec_plans._measure_commands(commands)))
+        return exec_plans._plan_replay(commands)
 
     patches.replace(exec_plans, "_plan_on_one_key", plan_each_command_alone)
 

@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from quorate.api.resp import command_order, replies
 from quorate.api.resp.ordering import joined_commands, read_runs, tickets
+from quorate.api.resp.routes import facts
 from quorate.data import fan_out
 from quorate.data.keys import Key
 from quorate.data.run_command import outcome_of
@@ -70,7 +71,7 @@ def pipelined_msets_rely_on_their_timestamps(patches: Patches) -> None:
 
 @mutant("Pipelined commands on keys with one tag run in parallel.", (TAG_ORDER,), PIPELINES, WHY_PIPELINES)
 def a_tag_orders_no_commands(patches: Patches) -> None:
-    for module in (command_order, tickets):
+    for module in (command_order, facts, tickets):
         patches.replace(module, "hashed_part", lambda name: name)
 
 

@@ -1,4 +1,4 @@
-"""A command takes the same route alone, in a pipeline and in MULTI (`Route`)."""
+"""A command takes the same route alone, in a pipeline and in MULTI (`choose_route`)."""
 
 import pytest
 from hiredis import ReplyError
@@ -43,7 +43,7 @@ def test_each_declaration_finds_the_keys_of_its_example():
 
 
 def test_every_write_command_has_an_example():
-    writes = {name.decode() for name, one in ALL_COMMANDS.items() if one.in_sequence and "write" in one.flags}
+    writes = {name.decode() for name, one in ALL_COMMANDS.items() if one.may_travel and "write" in one.flags}
     # GETDEL has `stays_with_client`. The other two put a binary payload.
     assert writes - {line.split()[0] for line in ONE_PUT + PROGRAMS} == {"GETDEL", "RESTORE", "KV.PUTPART"}
 

@@ -1,11 +1,9 @@
 """The Redis commands on plain string keys."""
 
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
-from quorate.api.resp.call import handler_of
 from quorate.base import limits
 from quorate.base.failure import Code, Failure
 from quorate.interface.store import ExpiryRequest
@@ -106,7 +104,8 @@ def test_increments_and_hset_give_the_same_reply_on_the_fast_path_and_the_genera
         for session in (direct, general):
             session.call(*before)
         table, name = general.server.commands.all, arguments[0].encode()
-        with patch.dict(table, {name: table[name].handled_by(handler_of(table[name].run))}):
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setattr(table[name], "fast_path", None)
             reply = general.raw(*arguments)
         assert direct.raw(*arguments) == reply, arguments
         assert direct.store.requests == general.store.requests

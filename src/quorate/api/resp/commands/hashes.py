@@ -262,7 +262,7 @@ COMMANDS = [
         "Set fields of a hash",
         WRITE,
         _GROUP,
-        fast_path=plain.fast_hset_handler,
+        fast_path=plain.HSET_PATH,
         order=(SETS_FIELDS, slice(2, None, 2)),
         is_short=True,
         events=writes("h", b"hset"),

@@ -19,14 +19,14 @@ _SET_OPTIONS: Final[dict[bytes, Convert]] = {
     **ttl_options(b"set"),
     **dict.fromkeys((b"KEEPTTL", b"GET", *_SET_CONDITIONS), flag),
 }
-_RELATIVE_TTL_OPTIONS: Final = {b"EX": b"EX", b"ex": b"EX", b"PX": b"PX", b"px": b"PX"}
+RELATIVE_TTL_OPTIONS: Final = {b"EX": b"EX", b"ex": b"EX", b"PX": b"PX", b"px": b"PX"}
 
 
 def parse_plain_set(arguments: list[bytes]) -> int:
     """Return the TTL of a SET that has no option but EX or PX. Returns 0 for any other, which needs `parse_set`."""
     if len(arguments) == 3:
         return BUCKET
-    option = _RELATIVE_TTL_OPTIONS.get(arguments[3]) if len(arguments) == 5 else None
+    option = RELATIVE_TTL_OPTIONS.get(arguments[3]) if len(arguments) == 5 else None
     if option is None:
         return 0
     convert = _SET_OPTIONS[option]

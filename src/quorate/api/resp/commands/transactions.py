@@ -2,7 +2,7 @@
 
 EXEC sends an array header, and then the connection replays the queued commands. Their replies become the array's
 elements. So a batch has the limits, rights and ordering of any pipeline. In `conflicts=none` buckets its commands form
-one transaction (`batches`). In other buckets, its shape decides how it runs (`shapes`).
+one transaction (`exec_plans`). In other buckets, its shape decides how it runs (`shapes`).
 
 Queuing a command that its bucket can never accept aborts the batch (`bucket_refusals`).
 
@@ -18,7 +18,6 @@ from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP_TRAP_COMMA
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.exec_plans import run_queued
 from quorate.api.resp.traffic.pipeline import QueuedCommands
-from quorate.api.resp.traits import Handler
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.data.rights import Need
@@ -28,6 +27,8 @@ _GROUP: Final = "transactions"
 
 
 def _multi(connection: RespConnection, arguments: list[bytes]) -> None:
+    if connection.pipeline.transaction is not None:
+        raise CallerError("MULTI calls can not be nested")
     transaction = QueuedCommands()
     connection.hold("a transaction has begun", _UNQUEUED_COMMANDS)
     connection.pipeline.transaction = transaction
@@ -44,7 +45,9 @@ def _multi(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
     transaction = connection.pipeline.transaction
-    assert transaction is not None, "this handler is for connections in a transaction"
+    if transaction is None:
+        _send_prepared_reply(connection)
+        return
     watched = connection.watched
     connection.watched = {}
     connection.release()
@@ -54,8 +57,8 @@ def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
         run_queued(connection, transaction, watched)
 
 
-def _send_prepared_reply(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Handle EXEC without MULTI. That is an error, unless `batches` has inserted it to fetch a prepared reply."""
+def _send_prepared_reply(connection: RespConnection) -> None:
+    """Handle EXEC without MULTI. That is an error, unless `exec_plans` has inserted it to fetch a prepared reply."""
     if not connection.prepared:
         raise CallerError("EXEC without MULTI")
     prepared = connection.prepared.popleft()
@@ -66,12 +69,20 @@ def _send_prepared_reply(connection: RespConnection, arguments: list[bytes]) -> 
 
 
 def _discard(connection: RespConnection, arguments: list[bytes]) -> None:
+    if connection.pipeline.transaction is None:
+        raise CallerError("DISCARD without MULTI")
     connection.watched = {}
     connection.release()
     connection.reply(replies.OK)
 
 
-async def _watch(call: Call, arguments: list[bytes]) -> bytes:
+def _watch(connection: RespConnection, arguments: list[bytes]) -> None:
+    if connection.pipeline.transaction is not None:
+        raise CallerError("WATCH inside MULTI is not allowed")
+    handler_of(_read_watched_keys)(connection, arguments)
+
+
+async def _read_watched_keys(call: Call, arguments: list[bytes]) -> bytes:
     """WATCH key [key …]. The next EXEC does nothing if one of these keys is written before it."""
     watched = call.connection.watched
     keys = [key for key in dict.fromkeys(map(call.key, arguments[1:])) if key not in watched]
@@ -86,32 +97,14 @@ def _unwatch(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.OK)
 
 
-def _refusing_handler(text: str) -> Handler:
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        raise CallerError(text)
-
-    return handler
-
-
 _MULTI: Final = Command(
     "multi", _multi, 1, USUAL_ARGUMENTS_MAX, "Begin a batch of commands", CONNECTION, group=_GROUP, need=Need.NOTHING
 )
-_EXEC: Final = Command(
-    "exec", _send_prepared_reply, 1, 1, "Execute the batch", CONNECTION, group=_GROUP, need=Need.NOTHING
-)
-_DISCARD: Final = Command(
-    "discard",
-    _refusing_handler("DISCARD without MULTI"),
-    1,
-    1,
-    "Drop the batch",
-    CONNECTION,
-    group=_GROUP,
-    need=Need.NOTHING,
-)
+_EXEC: Final = Command("exec", _exec, 1, 1, "Execute the batch", CONNECTION, group=_GROUP, need=Need.NOTHING)
+_DISCARD: Final = Command("discard", _discard, 1, 1, "Drop the batch", CONNECTION, group=_GROUP, need=Need.NOTHING)
 _WATCH: Final = Command(
     "watch",
-    handler_of(_watch),
+    _watch,
     2,
     USUAL_ARGUMENTS_MAX,
     "Abort the next EXEC if these keys change",
@@ -125,10 +118,10 @@ _WATCH: Final = Command(
 )
 
 _UNQUEUED_COMMANDS: Final[dict[bytes, Command]] = {
-    b"EXEC": _EXEC.handled_by(_exec),
-    b"DISCARD": _DISCARD.handled_by(_discard),
-    b"MULTI": _MULTI.handled_by(_refusing_handler("MULTI calls can not be nested")),
-    b"WATCH": _WATCH.handled_by(_refusing_handler("WATCH inside MULTI is not allowed")),
+    b"EXEC": _EXEC,
+    b"DISCARD": _DISCARD,
+    b"MULTI": _MULTI,
+    b"WATCH": _WATCH,
     **ALWAYS_ALLOWED,
     **HTTP_TRAP_COMMANDS,
 }

@@ -1,5 +1,5 @@
 """Runs commands at the leader of their keys' replica group.
 
-Read `routes` first, which decides what travels, and then `programs`, which sends it from the client's node. `runner`
-runs it at the leader.
+Read `command_programs` first, which wraps a command as a program, and then `programs`, which sends it from the
+client's node. `runner` runs it at the leader.
 """

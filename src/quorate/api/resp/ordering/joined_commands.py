@@ -21,7 +21,6 @@ from quorate.api.resp.call import Call, ClientCall, count_lookups, started, unti
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.one_key import access_of, combined_access, run_on_one_key
-from quorate.api.resp.traits import Handler
 from quorate.base import limits, steps
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.errors import CallerError
@@ -56,40 +55,30 @@ class JoinedCommand(NamedTuple):
     """The puts of an MSET of several keys."""
 
 
-def joined_handler(command: Command) -> Handler:
-    run = command.run
-    assert run is not None, "it is a data command"
-    access = access_of(command)
-
-    async def run_in_batch(arguments: list[bytes], inside: Call) -> bytes:
-        reply = await run(inside, arguments)
-        count_lookups(inside, command, arguments)
-        return reply
-
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        call = ClientCall(connection)
-        call.command = arguments
-        key = call.key(command.keys(arguments)[0])
-        alone = partial(until_served, call, run, arguments)
-        amount = _amount_of(command, arguments)
-        join(JoinedCommand(call, key, access, partial(run_in_batch, arguments), alone, call.reply, amount))
-
-    return handler
+def join_command(connection: RespConnection, command: Command, arguments: list[bytes], key: Key) -> None:
+    assert command.run is not None, "it is a data command"
+    call = ClientCall(connection)
+    call.command = arguments
+    in_batch = partial(_run_in_batch, command, arguments)
+    alone = partial(until_served, call, command.run, arguments)
+    join(JoinedCommand(call, key, access_of(command), in_batch, alone, call.reply, _amount_of(command, arguments)))
 
 
-def merged_handler(command: Command) -> Handler:
-    run = command.run
-    assert run is not None, "it is a data command"
+def merge_command(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    assert command.run is not None, "it is a data command"
+    call = ClientCall(connection)
+    call.command = arguments
+    writes = command.traits["overwrite_steps"](call, arguments)
+    in_batch = partial(started, command.run, arguments=arguments)
+    alone = partial(until_served, call, command.run, arguments)
+    join(JoinedCommand(call, _SEVERAL_KEYS, Access.OVERWRITE, in_batch, alone, call.reply, writes=writes))
 
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        call = ClientCall(connection)
-        call.command = arguments
-        writes = command.traits["overwrite_steps"](call, arguments)
-        in_batch = partial(started, run, arguments=arguments)
-        alone = partial(until_served, call, run, arguments)
-        join(JoinedCommand(call, _SEVERAL_KEYS, Access.OVERWRITE, in_batch, alone, call.reply, writes=writes))
 
-    return handler
+async def _run_in_batch(command: Command, arguments: list[bytes], inside: Call) -> bytes:
+    assert command.run is not None, "it is a data command"
+    reply = await command.run(inside, arguments)
+    count_lookups(inside, command, arguments)
+    return reply
 
 
 def _amount_of(command: Command, arguments: list[bytes]) -> int:

@@ -17,7 +17,6 @@ from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.overload_retries import FastPathSession
 from quorate.api.resp.traffic.pipeline import PendingReply
-from quorate.api.resp.traits import Handler
 from quorate.base import limits, steps
 from quorate.base.failure import Failure
 from quorate.base.keyspace import hashed_part
@@ -31,16 +30,15 @@ _RECENT_MS: Final = limits.CLOCK_SKEW_MAX_MS
 """A write with an older timestamp was stored before the reads began."""
 
 
-def read_run_handler(command: Command) -> Handler:
-    run = command.run
-    assert run is not None, "it is a data command"
-
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        call = ClientCall(connection)
-        call.command = arguments
-        read_in_run(connection, arguments[1], call.pending, partial(_run_on_result, call, run, arguments))
-
-    return handler
+def add_read(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    fast_path = command.fast_path
+    if fast_path is not None and fast_path.in_read_run is not None:
+        fast_path.in_read_run(connection, arguments)
+        return
+    assert command.run is not None, "it is a data command"
+    call = ClientCall(connection)
+    call.command = arguments
+    read_in_run(connection, arguments[1], call.pending, partial(_run_on_result, call, command.run, arguments))
 
 
 def read_in_run(connection: RespConnection, name: bytes, pending: PendingReply, reply: GetReply) -> None:

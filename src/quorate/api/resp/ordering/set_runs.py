@@ -14,7 +14,6 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, ClientCall, announce_put
 from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.traits import Handler
 from quorate.base import steps
 from quorate.base.admission.limit import ABANDONED
 from quorate.base.failure import Failure
@@ -25,19 +24,14 @@ from quorate.values.put_runs import OUT_OF_ORDER, RunPlace
 from quorate.values.requests import PutRequest
 
 
-def set_run_handler(command: Command) -> Handler:
-    steps_of = command.traits["overwrite_steps"]
-
-    def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        call = ClientCall(connection)
-        request = cast(PutRequest, steps_of(call, arguments)[0])
-        tag = hashed_part(arguments[1])
-        sets: _TaggedSets | None = connection.pipeline.sets_by_tag.get(tag)
-        if sets is None:
-            sets = connection.pipeline.sets_by_tag[tag] = _TaggedSets(connection, tag)
-        sets.add(_Set(call, request))
-
-    return handler
+def add_set(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    call = ClientCall(connection)
+    request = cast(PutRequest, command.traits["overwrite_steps"](call, arguments)[0])
+    tag = hashed_part(arguments[1])
+    sets: _TaggedSets | None = connection.pipeline.sets_by_tag.get(tag)
+    if sets is None:
+        sets = connection.pipeline.sets_by_tag[tag] = _TaggedSets(connection, tag)
+    sets.add(_Set(call, request))
 
 
 class _Set:

@@ -12,6 +12,8 @@ class Shape(Enum):
 
     ORDINARY = auto()
     """The batch names no always-writable key, or has only one command on keys, which means the same as alone."""
+    TRANSACTION = auto()
+    """An ordinary batch in which EXEC's plan has found a transaction on `conflicts=none` keys."""
     ONE_KEY = auto()
     """All its commands name the same always-writable key, and no other."""
     OVERWRITES = auto()

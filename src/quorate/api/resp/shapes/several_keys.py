@@ -1,6 +1,5 @@
 """Runs a MULTI that only overwrites several always-writable keys, or only reads them."""
 
-from collections.abc import Callable
 from typing import Final
 
 from quorate.api.resp import replies
@@ -10,13 +9,9 @@ from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.run_command import failure_of
-from quorate.data.session import Operation
 from quorate.data.transactions import multi_puts, overwrites
 from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.values.requests import PutRequest
-
-Runner = Callable[[Call, list[list[bytes]]], Operation[list[bytes]]]
-"""Runs the commands of a batch, and returns their replies."""
 
 _COMMANDS_PER_STEP: Final = 1_024
 REPLIES_TOO_LARGE: Final = (

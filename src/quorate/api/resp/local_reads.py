@@ -9,13 +9,11 @@ These reads stay consistent:
 - Reads that block.
 """
 
-from functools import cache, partial
+from functools import partial
 
 from quorate.api.resp.call import Call, handler_of
-from quorate.api.resp.client_state import LOCAL_READS
-from quorate.api.resp.command import BLOCKING, Command
+from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.leader.routes import routed
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
@@ -25,25 +23,7 @@ _CHECKED_ARGUMENTS_MAX = 1_024
 """A longer command is local only if all buckets allow that, because checking its keys would stall the node."""
 
 
-def local_form(connection: RespConnection, command: Command, arguments: list[bytes]) -> Command:
-    """Return a variant of `command` that reads locally, if this call may do so. Otherwise return `command`."""
-    if "readonly" not in command.flags or command.run is None or command.script is not None:
-        return command
-    if not connection.store.ring().further:
-        return command
-    if BLOCKING in command.flags and b"BLOCK" in [one.upper() for one in arguments[1:4]]:
-        return command
-    state = connection.state
-    buckets = _consensus_buckets(connection, command, arguments)
-    reader = connection.store.local_reader
-    if not buckets or not all(map(reader.covers if state.reads == LOCAL_READS else reader.is_enabled, buckets)):
-        return command
-    if state.reads == LOCAL_READS or state.reported_master() is not None or any(map(reader.is_cut_off, buckets)):
-        return _local_variant(command)
-    return _variant_that_outlasts_a_cut(command)
-
-
-def _consensus_buckets(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[bytes]:
+def consensus_buckets_of(connection: RespConnection, command: Command, arguments: list[bytes]) -> list[bytes]:
     if command.lists or len(arguments) > _CHECKED_ARGUMENTS_MAX:
         return [ALL_BUCKETS]
     try:
@@ -53,31 +33,26 @@ def _consensus_buckets(connection: RespConnection, command: Command, arguments: 
     return [bucket for bucket in buckets if connection.store.bucket_properties(bucket).uses_consensus]
 
 
-@cache
-def _local_variant(command: Command) -> Command:
-    return command.handled_by(handler_of(partial(_read_locally, command), retries=True))
+def start_local_read(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    handler_of(partial(_read_locally, command), retries=True)(connection, arguments)
 
 
-@cache
-def _variant_that_outlasts_a_cut(command: Command) -> Command:
-    """Return a variant that takes the usual routes, and reads locally if a cut that has just begun makes them fail."""
-    run = partial(_read_despite_cut, command)
-    variant = command.handled_by(handler_of(run, retries=True))
-    variant.run = run
-    return variant if command.in_sequence is None else routed(variant, partial(_read_after_failure, command))
+def start_read_despite_cut(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    handler_of(partial(read_despite_cut, command), retries=True)(connection, arguments)
 
 
-async def _read_despite_cut(command: Command, call: Call, arguments: list[bytes]) -> bytes:
+async def read_despite_cut(command: Command, call: Call, arguments: list[bytes]) -> bytes:
+    """Read as usual, but locally if a cut that has just begun makes that fail."""
     assert command.run is not None
     try:
         return await command.run(call, arguments)
     except Failed as error:
         failure = error.failure
-    return await _read_after_failure(command, call, arguments, failure)
+    return await read_after_failure(command, call, arguments, failure)
 
 
-async def _read_after_failure(command: Command, call: Call, arguments: list[bytes], failure: Failure) -> bytes:
-    buckets = _consensus_buckets(call.connection, command, arguments)
+async def read_after_failure(command: Command, call: Call, arguments: list[bytes], failure: Failure) -> bytes:
+    buckets = consensus_buckets_of(call.connection, command, arguments)
     is_cut_off = any(map(call.server.store.local_reader.is_cut_off, buckets))
     if failure.kind not in ("unavailable", "unknown") or not (is_cut_off and _may_be_old(call)):
         raise Failed(failure)
