@@ -5,7 +5,9 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from quorate.dynamo.quorum.messages import HintedRead, Read, Write, WriteReply
+from quorate.base.failure import Code
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_17
+from quorate.dynamo.quorum.messages import ForwardReply, HintedRead, Read, Write, WriteReply
 from quorate.dynamo.requests import PutResult
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.small_cluster import messages_of, no_messages
@@ -18,8 +20,8 @@ pytestmark = pytest.mark.cheap_cases
 ALWAYS_WRITABLE = ["siblings", "lww"]
 
 
-def five_nodes(conflicts="siblings"):
-    cluster, _ = start(conflicts, 5)
+def five_nodes(conflicts="siblings", level=FEATURE_LEVEL_MAX):
+    cluster, _ = start(conflicts, 5, level)
     cluster.follow_key(b"k")
     return cluster
 
@@ -322,9 +324,10 @@ def test_a_replica_that_is_catching_up_waits_for_the_only_other_one_that_it_reac
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("seed", [19, 29, 162, 191])
-def test_racing_dels_count_a_key_at_most_once_while_its_first_replica_is_silent(seed):
+@pytest.mark.parametrize("level", [LEVEL_0_17, FEATURE_LEVEL_MAX])
+def test_racing_dels_count_a_key_at_most_once_while_its_first_replica_is_silent(seed, level):
     rng = random.Random(seed)
-    cluster = five_nodes(rng.choice(ALWAYS_WRITABLE))
+    cluster = five_nodes(rng.choice(ALWAYS_WRITABLE), level)
     silent, *others = cluster.replicas
     run(cluster, silent, rng.choice(["SET b:k v", "SADD b:k m"]))
     cluster.world.run(10)
@@ -341,3 +344,5 @@ def test_racing_dels_count_a_key_at_most_once_while_its_first_replica_is_silent(
     cluster.release_held()
     assert [client.reply() for client in clients].count(1) <= 1
     assert run(cluster, others[0], "EXISTS b:k") == 0
+    codes = {getattr(message.result, "code", None) for *_, message in cluster.sent if type(message) is ForwardReply}
+    assert level > LEVEL_0_17 or Code.RIVAL_DELETE not in codes, "release 0.17 cannot decode it"

@@ -368,7 +368,7 @@ class NodeVersions:
         kept = unseen_elements(sent.elements, {})
         if own.operation in told.ended or lists_as_ended(here, own.operation):
             has_rival = nothing_deleted_entry(own.operation) in told.ended
-            raise CodedError(_VALUE_REPLACED_TEXT, Code.TAKEN_BY_ANOTHER if has_rival else None)
+            raise CodedError(_VALUE_REPLACED_TEXT, Code.RIVAL_DELETE if has_rival else None)
         seen = join_contexts(context_of(sent, name), told)
         if record is None or not includes_own_writes(marker, record.clock, seen.clock):
             marker = 0

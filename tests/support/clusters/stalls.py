@@ -1,5 +1,6 @@
 """Clusters whose nodes stall."""
 
+from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import PEER_SILENCE_TIMEOUT_MS
 from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -9,9 +10,9 @@ from tests.support.protocols.cluster_client import server_of
 KINDS = ["none", "siblings", "lww"]
 
 
-def start(conflicts, size=3, **options):
+def start(conflicts, size=3, level=FEATURE_LEVEL_MAX, **options):
     defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
-    cluster = SmallCluster(size, defaults=defaults, options=NodeOptions(**options))
+    cluster = SmallCluster(size, defaults=defaults, options=NodeOptions(**options), level=level)
     cluster.talking = set(cluster.nodes)
     cluster.world.run(1_000)
     return cluster, [server_of(cluster, node) for node in cluster.nodes]

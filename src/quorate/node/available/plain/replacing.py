@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from quorate.base.admission.limit import Limit
 from quorate.base.errors import PeerError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Code, Failure
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
@@ -108,6 +109,10 @@ def merge_conflict_reports(sent: Record, reports: list[Context]) -> Context:
     return reported
 
 
+def _rival_code(node: NodeContext) -> Code:
+    return Code.RIVAL_DELETE if node.view.metadata.level >= LEVEL_0_18 else Code.TAKEN_BY_ANOTHER
+
+
 def begin_second_round(
     node: NodeContext,
     key: bytes,
@@ -120,7 +125,7 @@ def begin_second_round(
     def or_unknown(result: PutResult | Failure) -> None:
         if isinstance(result, Failure) and result.kind != "unknown":
             unknown = result.after("the write is stored, but may not have replaced the older values")
-            result = replace(unknown, code=result.code) if result.code is Code.TAKEN_BY_ANOTHER else unknown
+            result = replace(unknown, code=_rival_code(node)) if result.code is Code.RIVAL_DELETE else unknown
         reply(result)
 
     partition, name, own_key = split_storage_key(key)

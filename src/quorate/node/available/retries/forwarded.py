@@ -151,7 +151,7 @@ class RepeatAfterSilence(RepeatById):
             return
         if result.kind == "unknown":
             self._repeat_in_doubt = result
-            self._has_met_rival = self._has_met_rival or result.code is Code.TAKEN_BY_ANOTHER
+            self._has_met_rival |= result.code in (Code.RIVAL_DELETE, Code.TAKEN_BY_ANOTHER)
         if self._first_result == EXPIRED and self._limit.extend(self._node.pressure, _SLOW_TARGET_LIMIT_MS):
             # The target was only slow, and has dropped the write because of the repeat. Let the suspicions pass.
             self._is_repeating = True
