@@ -115,9 +115,9 @@ class Command:
         """True if on one key the command is a single get."""
         self.is_one_put: bool | ArgumentTest = traits.get("is_one_put", "order" in traits)
         self.is_always_one_put = self.is_one_put is True and self.on_one_key
-        self.joins_batches = traits.get("joins_batches", self.kind > CHANGES)
+        self.joins_program_batches = traits.get("joins_program_batches", self.kind > CHANGES)
         self.runs_on_copies = self.run is not None and self.first_key > 0 and not is_native
-        """True if a batch on one always-writable key can include it (`one_key`). KV commands need all versions."""
+        """True if a key transaction can include it (`one_key`). KV commands need all versions."""
         # A pop runs alone, because only then can this node put its elements back (`pops`).
         may_share = self.runs_on_copies and not (self.lists or self.is_pop or "stays_with_client" in traits)
         self.may_join = may_share and self.target_database is None

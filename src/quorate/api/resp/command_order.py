@@ -161,7 +161,7 @@ def _on_command_started(connection: RespConnection, ticket: Ticket, pending: Pen
         ticket.answered = None if pending.ticket is None else pending.ticket.answered  # For the audit log.
         pending.ticket = ticket
     else:
-        ticket.sequence = None  # The command has replied immediately, so it is not part of a batch.
+        ticket.sequence = None  # The command has replied immediately, so it is not part of a program batch.
         connection.pipeline.finish(ticket, pending.body)
 
 

@@ -1,17 +1,17 @@
 """Runs EXEC. All queued commands on keys of `conflicts=none` buckets form one transaction (`data.transactions`).
 
-The plan finds the shape of the batch (`shapes`), by which `routes.choice` chooses its route.
+The plan finds the shape of the queued commands (`shapes`), by which `routes.choice` chooses their route.
 
 KV commands and commands on all keys cannot join a transaction.
 They run after the transaction, or before it if the transaction depends on them. If one would have to run in
-the middle, EXEC is refused. But if the batch names no `conflicts=none` key, it is not refused: its scripts run in
+the middle, EXEC is refused. But if the queued commands name no consensus key, it is not refused: their scripts run in
 order, each as a separate transaction. A PUBLISH usually announces the transaction's writes, so it is not sent if they
 fail. If possible, it joins the transaction (`leader.multi_messages`).
 
-Commands on one always-writable key run in the same way, as a batch on that key (`one_key`).
+Commands on one always-writable key run in the same way, as a key transaction (`one_key`).
 
-To send all replies in order, the connection replays the batch, with a placeholder EXEC for each command that ran in the
-transaction. Each placeholder takes that command's reply from `RespConnection.prepared`.
+To send all replies in order, the connection replays the queued commands, with a placeholder EXEC for each command that
+ran in the transaction. Each placeholder takes that command's reply from `RespConnection.prepared`.
 """
 
 from collections import deque
@@ -117,13 +117,13 @@ class _KeyUsages:
 class _TransactionPart(NamedTuple):
     keys: dict[Key, None]
     places: list[int]
-    """The positions in the batch of the commands that form the transaction."""
+    """The positions in the queue of the commands that form the transaction."""
     publishing: list[int]
     """The positions of the PUBLISH commands."""
 
 
 def run_queued(connection: RespConnection, queued: QueuedCommands, watched: Mapping[Key, Context]) -> None:
-    """Run this batch and reply. Raises `CallerError` if nothing was done."""
+    """Run the queued commands and reply. Raises `CallerError` if nothing was done."""
     if not connection.store.serves:
         connection.reply(replies.failure(NOT_SERVING))
         return
@@ -207,14 +207,14 @@ def _plan_exec(
 
 
 def _plan_replay(commands: list[list[bytes]]) -> Divided[_ExecPlan]:
-    """Plan a batch that needs no transaction."""
+    """Plan queued commands that need no transaction."""
     return _ExecPlan(
         _TransactionPart({}, [], []), 0, commands, (yield from _measure_commands(commands)), Shape.ORDINARY
     )
 
 
 def _plan_on_one_key(connection: RespConnection, commands: list[list[bytes]], key: Key) -> Divided[_ExecPlan]:
-    """Plan a batch on one always-writable key. Raises `CallerError`."""
+    """Plan a key transaction. Raises `CallerError`."""
     table = connection.server.commands.all
     part = _TransactionPart({key: None}, [], [])
     first = 0
@@ -230,7 +230,7 @@ def _plan_on_one_key(connection: RespConnection, commands: list[list[bytes]], ke
         elif command.is_message:
             part.publishing.append(place)
         elif _manages_scripts(command) and not part.places:
-            first = place + 1  # The batch may call the script that this command loads.
+            first = place + 1  # A later queued command may call the script that this command loads.
     if outside and len(outside) + len(part.places) > 1:
         raise CallerError(_CANNOT_JOIN_TRANSACTION.format(outside[0]))
     if outside or (len(part.places) == 1 and not part.publishing):

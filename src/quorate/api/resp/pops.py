@@ -3,8 +3,8 @@
 The node keeps asking for the outcome. The element then goes to the client, or is requeued. It is requeued only if the
 pop is known to be done, so it is never delivered twice. In an always-writable bucket, the store resolves the outcome.
 
-A pop starts only after the earlier replies of its pipeline are sent, or in the same batch as their commands. Otherwise
-its element would wait behind them, and be lost if the client disconnected.
+A pop starts only after the earlier replies of its pipeline are sent, or in the same program batch as their commands.
+Otherwise its element would wait behind them, and be lost if the client disconnected.
 
 A transaction or script also waits for its outcome, but is never undone, because other clients may have seen its writes.
 """
@@ -195,7 +195,7 @@ async def _take_always_writable[R: Requeueable](call: Call, keys: Sequence[Key],
 
 @contextmanager
 def counted_in_flight(call: Call) -> Iterator[None]:
-    """Count a pop, or a batch that may pop, as in flight. A node waits for these before it stops."""
+    """Count a pop, or a transaction that may pop, as in flight. A node waits for these before it stops."""
     server = call.server
     server.pops_in_flight += 1
     try:

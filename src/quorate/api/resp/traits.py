@@ -104,11 +104,11 @@ class Traits(TypedDict, total=False):
     keeps_place: bool
     """True if the command names no key, but affects later commands, so that an ordered pipeline must wait for it."""
     is_one_put: bool | ArgumentTest
-    """True if on one key the command is a single put, which is cheaper than a batch of one (`routes.choice`). `order`
-    implies it. Any other write runs whole at its leader, where it cannot lose a race."""
-    joins_batches: bool
-    """True if on a busy node such a put is cheaper in a shared batch. That is the default for changes of members and
-    counters. Writes of whole values cost more there."""
+    """True if on one key the command is a single put, which is cheaper than a program batch of one (`routes.choice`).
+    `order` implies it. Any other write runs whole at its leader, where it cannot lose a race."""
+    joins_program_batches: bool
+    """True if on a busy node such a put is cheaper in a shared program batch. That is the default for changes of
+    members and counters. Writes of whole values cost more there."""
     stays_with_client: bool
     """True if outside MULTI it runs on the client's node, which checks until the commit that the client is there."""
     fast_path: FastPath

@@ -53,9 +53,9 @@ def pipelined_msets_rely_on_their_timestamps(patches: Patches) -> None:
         known = versions_by_session.pop(session, None)
         return await read_versions(session, keys) if known is None else [known[key] for key in keys]
 
-    async def overwrite_side_by_side(batch: list[joined_commands.JoinedCommand]) -> list[Any]:
-        keys = list({(step.bucket, step.key): None for command in batch for step in command.writes})
-        known = dict(zip(keys, await read_versions(batch[0].call, keys), strict=True))
+    async def overwrite_side_by_side(joined: list[joined_commands.JoinedCommand]) -> list[Any]:
+        keys = list({(step.bucket, step.key): None for command in joined for step in command.writes})
+        known = dict(zip(keys, await read_versions(joined[0].call, keys), strict=True))
 
         async def overwrite(command: joined_commands.JoinedCommand) -> Any:
             versions_by_session[command.call] = known
@@ -63,7 +63,7 @@ def pipelined_msets_rely_on_their_timestamps(patches: Patches) -> None:
             outcome = await outcome_of(command.call, overwrites.run(command.call, alone))
             return replies.OK if isinstance(outcome, list) else outcome
 
-        return await fan_out.for_each(batch[0].call, batch, overwrite)
+        return await fan_out.for_each(joined[0].call, joined, overwrite)
 
     read_versions = patches.replace(multi_puts, "_read_versions", read_once)
     patches.replace(joined_commands, "_overwrite_together", overwrite_side_by_side)

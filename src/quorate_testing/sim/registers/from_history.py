@@ -109,10 +109,10 @@ def registers_of(
     for read in history.reads:
         if read.storage_key in wanted and read.strict and read.r >= quorum:
             reads[read.storage_key].append(read)
-    return {key: _consensus_operations(key, writes[key], reads[key], observer, quorum) for key in wanted}
+    return {key: _register_operations(key, writes[key], reads[key], observer, quorum) for key in wanted}
 
 
-def _consensus_operations(
+def _register_operations(
     key: bytes, writes: list[WriteEntry], reads: list[ReadEntry], observer: Observer, quorum: int
 ) -> list[Operation]:
     operations = [_to_write_operation(write, quorum) for write in writes if write.outcome in {OK, UNKNOWN}]

@@ -69,7 +69,7 @@ def test_a_command_is_one_program_at_the_leader_unless_it_is_alone_and_one_put(c
                 assert [type(put.step) for put in sent] == [RunBatch], commands
 
 
-def test_the_puts_of_many_clients_share_a_batch(client):
+def test_the_puts_of_many_clients_share_a_program_batch(client):
     cluster = client.cluster
     clients = [cluster.client(2) for _ in range(20)]
     cluster.sent.clear()
@@ -80,7 +80,7 @@ def test_the_puts_of_many_clients_share_a_batch(client):
 
 
 @pytest.mark.parametrize("delay_ms", [4, 200])
-def test_commands_gather_behind_unanswered_batches_but_not_for_long(client, monkeypatch, delay_ms):
+def test_commands_gather_behind_unanswered_program_batches_but_not_for_long(client, monkeypatch, delay_ms):
     cluster = client.cluster
     clients = [cluster.client(2) for _ in range(12)]
     monkeypatch.setitem(cluster.delay_ms, 1, delay_ms)

@@ -1,6 +1,6 @@
 """EVAL, FCALL, SCRIPT and FUNCTION: Lua scripts and libraries of functions.
 
-A script is the body of a transaction (`data.transactions`), or of a batch on one always-writable key (`one_key`). It
+A script is the body of a transaction (`data.transactions`), or of a key transaction (`one_key`). It
 may run several times, and only the last run counts.
 """
 

@@ -191,7 +191,7 @@ def _increment_command(name: str, sign: int, arguments: int, summary: str, examp
         WRITE,
         _GROUP,
         is_one_put=True,
-        joins_batches=True,
+        joins_program_batches=True,
         fast_path=plain.increment_path(sign),
         amount_of=partial(parse_increment, sign=sign),
         events=writes("$", b"incrby"),

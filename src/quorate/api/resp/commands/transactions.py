@@ -1,10 +1,10 @@
 """MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 EXEC sends an array header, and then the connection replays the queued commands. Their replies become the array's
-elements. So a batch has the limits, rights and ordering of any pipeline. In `conflicts=none` buckets its commands form
-one transaction (`exec_plans`). In other buckets, its shape decides how it runs (`shapes`).
+elements. So queued commands have the limits, rights and ordering of any pipeline. In `conflicts=none` buckets they form
+one transaction (`exec_plans`). In other buckets, their shape decides how they run (`shapes`).
 
-Queuing a command that its bucket can never accept aborts the batch (`bucket_refusals`).
+Queuing a command that its bucket can never accept aborts the MULTI (`bucket_refusals`).
 
 Clients often pipeline a whole transaction. So after a refused MULTI, commands are still queued, but never run.
 """

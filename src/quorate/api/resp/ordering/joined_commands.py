@@ -1,10 +1,10 @@
 """Runs the commands of a pipeline that have waited for the same always-writable key, so that they share a sync.
 
-They start together, and enter a queue of their connection. Consecutive ones run as one batch (`api.resp.one_key`). None
-has been answered, so all may take effect at one instant. If the batch is refused, each runs alone, and so succeeds or
-fails as it would without a pipeline. Increments need no batch, because their sum is one write.
+They start together, and enter a queue of their connection. Consecutive ones run as one key transaction
+(`api.resp.one_key`). None has been answered, so all may take effect at one instant. If it is refused, each runs alone,
+and so succeeds or fails as it would without a pipeline. Increments need no transaction, because their sum is one write.
 
-MSETs of several keys have a queue of their own. A batch of them is one multi-put, with each key's last value.
+MSETs of several keys have a queue of their own. Consecutive ones are one multi-put, with each key's last value.
 
 Rejected: sending the commands side by side, even with timestamps in their order. A retry, another coordinator or a
 second round could reorder them.
@@ -37,7 +37,7 @@ _SUM_MAX: Final = 2**62
 _SEVERAL_KEYS: Final[Key] = (b"", b"")
 """The placeholder key of MSETs. No bucket has an empty name."""
 _BYTES_MAX: Final = limits.MIB
-"""A batch ends after the command with which the client's unsent replies have grown by this much."""
+"""A key transaction ends after the command with which the client's unsent replies have grown by this much."""
 
 
 class JoinedCommand(NamedTuple):
@@ -46,7 +46,7 @@ class JoinedCommand(NamedTuple):
     call: Call
     key: Key
     access: Access
-    run_in_batch: Callable[[Call], Operation[Any]]
+    run_inside: Callable[[Call], Operation[Any]]
     run_alone: Callable[[], Operation[Any]]
     reply: Callable[[Any], None]
     amount: int = 0
@@ -59,9 +59,9 @@ def join_command(connection: RespConnection, command: Command, arguments: list[b
     assert command.run is not None, "it is a data command"
     call = ClientCall(connection)
     call.command = arguments
-    in_batch = partial(_run_in_batch, command, arguments)
+    inside = partial(_run_inside, command, arguments)
     alone = partial(until_served, call, command.run, arguments)
-    join(JoinedCommand(call, key, access_of(command), in_batch, alone, call.reply, _amount_of(command, arguments)))
+    join(JoinedCommand(call, key, access_of(command), inside, alone, call.reply, _amount_of(command, arguments)))
 
 
 def merge_command(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
@@ -69,12 +69,12 @@ def merge_command(connection: RespConnection, command: Command, arguments: list[
     call = ClientCall(connection)
     call.command = arguments
     writes = command.traits["overwrite_steps"](call, arguments)
-    in_batch = partial(started, command.run, arguments=arguments)
+    inside = partial(started, command.run, arguments=arguments)
     alone = partial(until_served, call, command.run, arguments)
-    join(JoinedCommand(call, _SEVERAL_KEYS, Access.OVERWRITE, in_batch, alone, call.reply, writes=writes))
+    join(JoinedCommand(call, _SEVERAL_KEYS, Access.OVERWRITE, inside, alone, call.reply, writes=writes))
 
 
-async def _run_in_batch(command: Command, arguments: list[bytes], inside: Call) -> bytes:
+async def _run_inside(command: Command, arguments: list[bytes], inside: Call) -> bytes:
     assert command.run is not None, "it is a data command"
     reply = await command.run(inside, arguments)
     count_lookups(inside, command, arguments)
@@ -115,16 +115,16 @@ async def _run_queue(connection: RespConnection, lane: Key | None) -> None:
     refused_count = 0
     while queue:
         refusal = ABANDONED if connection.flow.transport is None else pipeline.sequence.refusal
-        batch = [queue[0]] if refused_count else _leading_batch(queue)
+        joined = [queue[0]] if refused_count else _leading_commands(queue)
         results: list[Any]
         if refusal is not None:
             results = [refusal]
-        elif len(batch) == 1:
+        elif len(joined) == 1:
             refused_count = max(0, refused_count - 1)
-            results = [await outcome_of(batch[0].call, batch[0].run_alone())]
+            results = [await outcome_of(joined[0].call, joined[0].run_alone())]
         else:
-            results = await _run_batch(batch)
-            refused_count = 0 if results else len(batch)
+            results = await _run_joined(joined)
+            refused_count = 0 if results else len(joined)
         for result in results:
             queue[0].call.announce_writes()
             queue[0].reply(result)
@@ -132,47 +132,47 @@ async def _run_queue(connection: RespConnection, lane: Key | None) -> None:
     del pipeline.joined_commands[lane]
 
 
-def _leading_batch(queue: deque[JoinedCommand]) -> list[JoinedCommand]:
-    batch: list[JoinedCommand] = []
+def _leading_commands(queue: deque[JoinedCommand]) -> list[JoinedCommand]:
+    joined: list[JoinedCommand] = []
     for command in queue:
-        if len(batch) == _COMMANDS_MAX or command.key != queue[0].key:
+        if len(joined) == _COMMANDS_MAX or command.key != queue[0].key:
             break
-        batch.append(command)
-    return batch
+        joined.append(command)
+    return joined
 
 
-def _run_batch(batch: list[JoinedCommand]) -> Operation[list[Any]]:
-    if batch[0].key == _SEVERAL_KEYS:
-        return _overwrite_together(batch)
-    return _add_together(batch) if _may_add_together(batch) else _run_together(batch)
+def _run_joined(joined: list[JoinedCommand]) -> Operation[list[Any]]:
+    if joined[0].key == _SEVERAL_KEYS:
+        return _overwrite_together(joined)
+    return _add_together(joined) if _may_add_together(joined) else _run_together(joined)
 
 
-async def _overwrite_together(batch: list[JoinedCommand]) -> list[Any]:
+async def _overwrite_together(joined: list[JoinedCommand]) -> list[Any]:
     """Send the MSETs as one multi-put. Returns their results, or none if nothing was done."""
-    call = batch[0].call.fork()
-    commands = [overwrites.Overwrite(command.call.command, command.writes) for command in batch]
+    call = joined[0].call.fork()
+    commands = [overwrites.Overwrite(command.call.command, command.writes) for command in joined]
     outcome = await outcome_of(call, until_served(call, overwrites.run, commands))
     if isinstance(outcome, Failure):
-        return [outcome] * len(batch) if outcome.kind == "unknown" else []
-    return [replies.OK] * len(batch)
+        return [outcome] * len(joined) if outcome.kind == "unknown" else []
+    return [replies.OK] * len(joined)
 
 
-def _may_add_together(batch: list[JoinedCommand]) -> bool:
+def _may_add_together(joined: list[JoinedCommand]) -> bool:
     """True for increments in one direction, of which one overflows only if their sum does. Each would need its own
     keyspace event."""
-    amounts = [command.amount for command in batch]
+    amounts = [command.amount for command in joined]
     has_one_direction = min(amounts) > 0 or max(amounts) < 0
-    has_listeners = batch[0].call.database.store.notifications.interest
+    has_listeners = joined[0].call.database.store.notifications.interest
     return has_one_direction and abs(sum(amounts)) <= _SUM_MAX and not has_listeners
 
 
-async def _add_together(batch: list[JoinedCommand]) -> list[Any]:
+async def _add_together(joined: list[JoinedCommand]) -> list[Any]:
     """Send the sum of the increments. Returns their results, or none if nothing was done."""
-    call, key = batch[0].call.fork(), batch[0].key
-    amounts = [command.amount for command in batch]
+    call, key = joined[0].call.fork(), joined[0].key
+    amounts = [command.amount for command in joined]
     total = await outcome_of(call, until_served(call, partial(_add, key), sum(amounts)))
     if isinstance(total, Failure):
-        return [total] * len(batch) if total.kind == "unknown" else []
+        return [total] * len(joined) if total.kind == "unknown" else []
     assert isinstance(total, int), "adding an integer gives one"
     before = total - sum(amounts)
     return [replies.integer(before + added) for added in accumulate(amounts)]
@@ -182,7 +182,7 @@ def _add(key: Key, call: Call, amount: int) -> Operation[int | bytes]:
     return counters.add(call, key, amount)
 
 
-async def _run_together(batch: list[JoinedCommand]) -> list[Any]:
+async def _run_together(joined: list[JoinedCommand]) -> list[Any]:
     """Run as many of the first commands as fit into one step. Returns their results, or none if nothing was done."""
     results: list[Any] = []
 
@@ -192,17 +192,17 @@ async def _run_together(batch: list[JoinedCommand]) -> list[Any]:
         ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
         pipeline = outer.connection.pipeline
         room_bytes = _BYTES_MAX + pipeline.held_bytes
-        for command in batch:
+        for command in joined:
             inside = command.call.fork(outer.workspace)
-            result = await outcome_of(inside, command.run_in_batch(inside))
+            result = await outcome_of(inside, command.run_inside(inside))
             results.append(result)
             room_bytes -= len(result) if isinstance(result, bytes) else 0
             if room_bytes < pipeline.held_bytes or clock.monotonic_ms() > ends_ms:
                 return
 
-    call = batch[0].call.fork()
-    access = combined_access([command.access for command in batch])
-    failure = await outcome_of(call, run_on_one_key(call, batch[0].key, body, access))
+    call = joined[0].call.fork()
+    access = combined_access([command.access for command in joined])
+    failure = await outcome_of(call, run_on_one_key(call, joined[0].key, body, access))
     if isinstance(failure, Failure):
         return [failure] * len(results) if failure.kind == "unknown" else []
     return results

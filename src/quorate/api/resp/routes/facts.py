@@ -28,7 +28,7 @@ _ALONE_AND_FAST: Final = Facts(Place.ALONE, True)
 
 def facts_alone(connection: RespConnection, command: Command, arguments: list[bytes]) -> Facts:
     """Return the facts of a command that has no neighbour to share a sync with."""
-    may_be_in_crowd = command.joins_batches and connection.pipeline.is_ordered
+    may_be_in_crowd = command.joins_program_batches and connection.pipeline.is_ordered
     if may_be_in_crowd and connection.server.queue.in_flight >= _CROWD_REQUESTS_MIN:
         in_crowd = _facts_in_crowd(connection, arguments[1])
         if in_crowd is not None:

@@ -11,9 +11,9 @@ class Shape(Enum):
     """Commands that use no key, such as PUBLISH and PING, fit every shape."""
 
     ORDINARY = auto()
-    """The batch names no always-writable key, or has only one command on keys, which means the same as alone."""
+    """The queued commands name no always-writable key, or only one uses keys, and so means the same as alone."""
     TRANSACTION = auto()
-    """An ordinary batch in which EXEC's plan has found a transaction on `conflicts=none` keys."""
+    """Ordinary queued commands, in which EXEC's plan has found a transaction on `conflicts=none` keys."""
     ONE_KEY = auto()
     """All its commands name the same always-writable key, and no other."""
     OVERWRITES = auto()
@@ -25,7 +25,7 @@ class Shape(Enum):
 
 
 class ShapeFinder:
-    """Collects the commands of a batch, in order."""
+    """Collects the queued commands, in order."""
 
     def __init__(self, is_watched: bool) -> None:
         self.available_key: Key | None = None

@@ -21,7 +21,7 @@ REPLIES_TOO_LARGE: Final = (
 
 
 def refusal_for(key: Key) -> bytes:
-    """Return the reply to the EXEC of a batch that would need a transaction on this always-writable key."""
+    """Return the reply to an EXEC that would need a transaction on this always-writable key."""
     cause = needs_consensus_message(key[0], "transactions that edit several keys, or mix reads and writes, need")
     advice = (
         "Without MULTI, as with pipeline(transaction=False), the commands run, but are not atomic: other clients can "

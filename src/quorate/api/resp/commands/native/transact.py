@@ -62,7 +62,8 @@ async def _kv_transact(call: Call, arguments: list[bytes]) -> bytes:
         if error.failure.kind != "wrong type":
             raise
         return encode_put_failure(error.failure)
-    call.has_written = False  # A condition has failed, so this command wrote nothing, even if others in its batch did.
+    # A condition has failed, so this command wrote nothing, even if others in its commit group did.
+    call.has_written = False
     keys = list(dict.fromkeys([condition.key for condition in conditions]))
     found = await snapshot(call, keys)
     return b"*%d\r\n%b" % (len(found), b"".join(map(encode_get_reply, found)))
