@@ -5,9 +5,11 @@ from collections.abc import Iterable
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, CodedError
 from quorate.base.keyspace import is_same_bucket_epoch
-from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
+from quorate.base.limits import CLOCK_SKEW_MAX_MS, ELEMENT_NAME_BYTES_MAX
 from quorate.data.failures import BECOMING_CONFLICTS_NONE, NOT_SERVING, Failed
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import needs_consensus_message
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context
 from quorate.interface.store import KeyStore
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_UNCHANGED
@@ -112,3 +114,18 @@ def is_same_version(one: Context, other: Context) -> bool:
     deleted with its bucket.
     """
     return one.clock == other.clock and is_same_bucket_epoch(one.key_hash, other.key_hash)
+
+
+def recent_time_at(wall_ms: int) -> int:
+    """Return the oldest timestamp that a write can get after `wall_ms`, on a node with a slow clock."""
+    return (wall_ms - CLOCK_SKEW_MAX_MS) << LOGICAL_BITS
+
+
+def shows_new_write(found: GetResult, earlier: Context | None, recent_time: int) -> bool:
+    """True if `found` may show a write that began after its read was sent. `earlier` is the version that a
+    previous read has found."""
+    if not found.context.clock:
+        return False
+    if found.siblings and found.context.time < recent_time:  # In a collection, a removal leaves no time.
+        return False
+    return earlier is None or not is_same_version(earlier, found.context)

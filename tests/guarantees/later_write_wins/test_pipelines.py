@@ -5,6 +5,8 @@ from typing import Any
 import pytest
 
 from quorate.base.feature_level import LEVEL_0_17
+from quorate.base.limits import CLOCK_SKEW_MAX_MS
+from quorate.dynamo.quorum.messages import ForwardGet
 from quorate.values.requests import ForwardPut
 from tests.support.clusters.redis_cluster import RedisCluster, tagged_cluster
 from tests.support.protocols.cluster_client import ClusterClient, session_of
@@ -152,3 +154,90 @@ def test_no_run_is_forwarded_before_the_level_is_raised() -> None:
     writer = client_that_shares_tags(cluster, cluster.fallback)
     assert writer.pipeline(*on_tag("SET @a 1; SET @b 1; SET @a 2; GET @a")) == [b"OK"] * 3 + [b"2"]
     assert {message.request.place for _, _, message in cluster.sent if isinstance(message, ForwardPut)} == {None}
+
+
+def reads_key(message: Any, key: bytes) -> bool:
+    """True if `message` forwards a client's read of `key`."""
+    return isinstance(message, ForwardGet) and message.request.key == key
+
+
+SEVERAL_KEYS = [
+    ("SET @job 0", "SET @job 1; SET @ready 1", "MGET @ready @job", [b"1", b"1"]),
+    ("SET @job 0", "SET @job 1; SET @ready 1", "MGET @job b:untagged @ready", [b"1", None, b"1"]),
+    ("SET @job 0", "DEL @job; MSET @ready 1 @other 1", "MGET @other @job @ready", [b"1", None, b"1"]),
+    ("INCR @job; INCR @ready", "INCR @job; INCR @ready", "MGET @ready @job", [b"2", b"2"]),
+    ("SET @job 0; SET @ready 0", "SET @job 1; DEL @ready", "MGET @ready @job", [None, b"1"]),
+    ("PING", "HSET @job a 1; SET @ready 1", "EXISTS @ready @job", 2),
+    ("SET @job a", "SET @job ab; SET @ready ab", "LCS @job @ready", b"ab"),
+    ("SADD @job a; SADD @ready b c", "SREM @job a; SREM @ready b", "SUNION @ready @job", [b"c"]),
+    ("SADD @job a", "SREM @job a; SADD @ready a", "SINTER @job @ready", []),
+    ("PING", "SADD @job a; SADD @ready a", "SDIFFSTORE @result @ready @job", 0),
+    ("PING", "ZADD @job 1 a; ZADD @ready 2 b", "ZUNION 2 @ready @job", [b"a", b"b"]),
+    ("PING", "PFADD @job a; PFADD @ready b", "PFCOUNT @ready @job", 2),
+]
+"""Earlier writes, a pipeline that writes `job` and then `ready`, and a read of both with its reply afterwards."""
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.every_case
+@pytest.mark.cheap_cases
+def test_a_read_of_several_keys_shows_no_later_write_of_a_tag_without_an_earlier_one(conflicts: str) -> None:
+    cluster = tagged_cluster(f"conflicts={conflicts}")
+    for number, (before, *_) in enumerate(SEVERAL_KEYS):
+        session_of(cluster, cluster.first).pipeline(*on_tag(before, number))
+    cluster.world.run(CLOCK_SKEW_MAX_MS + 1_000)
+    for number, (_, writes, read, expected) in enumerate(SEVERAL_KEYS):
+        reader = session_of(cluster, cluster.fallback)
+        cluster.holds = lambda sender, target, message, key=b"{k}%dready" % number: reads_key(message, key)
+        reader.send(*on_tag(read, number))
+        cluster.world.run(10)
+        session_of(cluster, cluster.first).pipeline(*on_tag(writes, number))
+        cluster.release_held()
+        assert reader.wait_for_replies() == [expected], read
+
+
+def test_an_mget_keeps_the_order_of_a_tag_across_both_kinds_of_bucket() -> None:
+    cluster = tagged_cluster()
+    cluster.call(cluster.first, "KV.BUCKET c conflicts=none; wait 3000; SET c:{k}job 0")
+    reader = session_of(cluster, cluster.fallback)
+    cluster.holds = lambda sender, target, message: reads_key(message, b"{k}ready")
+    reader.send("MGET b:{k}ready c:{k}job")
+    cluster.world.run(10)
+    session_of(cluster, cluster.first).pipeline("SET c:{k}job 1", "SET b:{k}ready 1")
+    cluster.release_held()
+    assert reader.wait_for_replies() == [[b"1", b"1"]]
+
+
+def count_forwarded_reads(cluster: RedisCluster, read: str) -> int:
+    cluster.sent.clear()
+    assert isinstance(cluster.call(cluster.fallback, *on_tag(read)), list)
+    return sum(isinstance(message, ForwardGet) for _, _, message in cluster.sent)
+
+
+def test_an_mget_reads_a_key_again_only_beside_a_recent_write_of_its_tag() -> None:
+    cluster = tagged_cluster()
+    cluster.call(cluster.first, "; ".join(on_tag("SET @old 1; SET @older 1; wait 61000; SET @new 1; MSET @a 1 @b 1")))
+    assert count_forwarded_reads(cluster, "MGET @old @older @absent") == 3
+    assert count_forwarded_reads(cluster, "MGET @a @b") == 2
+    assert count_forwarded_reads(cluster, "MGET @old @new") == 3
+    cluster.call(cluster.first, "SET b:one 1; SET b:{other}one 1")
+    cluster.sent.clear()
+    cluster.call(cluster.fallback, "MGET b:one b:{other}one b:{k}old")
+    assert sum(reads_key(message, b"{k}old") for _, _, message in cluster.sent) == 1
+
+
+@pytest.mark.parametrize("busy", ["a", "ab"])
+@pytest.mark.every_case
+def test_an_mget_answers_while_keys_of_its_tag_keep_changing(busy: str) -> None:
+    cluster = tagged_cluster()
+    cluster.call(cluster.first, "SET b:{k}a 0; SET b:{k}b 0")
+    reader = session_of(cluster, cluster.fallback)
+    reader.send(*on_tag("MGET @a @b"))
+    for number in range(300):
+        for name in busy:
+            session_of(cluster, cluster.first).send(f"SET b:{{k}}{name} {number}")
+        cluster.world.run(1)
+        if reader.has_reply():
+            break
+    assert reader.has_reply()
+    assert isinstance(reader.replies()[0], list)

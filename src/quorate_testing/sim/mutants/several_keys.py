@@ -9,7 +9,7 @@ from quorate.data import fan_out
 from quorate.data.keys import Key
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Session
-from quorate.data.transactions import multi_puts, overwrites
+from quorate.data.transactions import multi_puts, overwrites, tag_order
 from quorate.node.available.plain import paged_puts
 from quorate.node.available.put_runs import PutRuns
 from quorate.values.versions import attempts
@@ -83,3 +83,8 @@ def a_replaced_put_of_a_run_has_a_second_round(patches: Patches) -> None:
 @mutant("A pipelined read may show an older state than the one before it.", (TAG_ORDER,), PIPELINES, WHY_PIPELINES)
 def reads_of_one_tag_are_never_repeated(patches: Patches) -> None:
     patches.replace(read_runs._Read, "has_found_new_write", lambda self, recent_time: False)
+
+
+@mutant("MGET may show a pipeline's later write without an earlier one.", (TAG_ORDER,), PIPELINES, WHY_PIPELINES)
+def an_mget_of_one_tag_is_never_repeated(patches: Patches) -> None:
+    patches.replace(tag_order, "shows_new_write", lambda found, earlier, recent_time: False)

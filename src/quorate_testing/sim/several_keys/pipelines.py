@@ -1,7 +1,8 @@
 """Checks the order of one connection's pipelined writes, beside other writers and readers.
 
 Each pipeline has keys of its own, and its step i writes the value i, or deletes. Rivals set the same keys to `_RIVAL`.
-If the keys share a tag, a value shows how far the pipeline had come, and no later read may show less.
+If the keys share a tag, a value shows how far the pipeline had come, and no later read may show less. Nor may
+another key of the same MGET.
 """
 
 from collections.abc import Callable
@@ -20,6 +21,7 @@ LAST_WRITE, TAG_ORDER = "last-write", "tag-order"
 """The names of the checks."""
 _RIVAL: Final = "rival"
 _READ_ROUNDS_MAX: Final = 5
+_MGET_SHARE: Final = 0.4
 
 Send = Callable[[SeededRng, list[Words], Callable[[list[Any]], None]], None]
 """Sends a pipeline to any node, on a new connection."""
@@ -101,25 +103,35 @@ class Pipeline:
         return ("HGET", key, "step") if key == self._hash else ("GET", key)
 
     def _watch(self, rounds: int, certain_step: int, seen: list[str]) -> None:
-        """Read one key, or several in a pipeline. The reads so far have proved that `certain_step` is complete."""
-        keys = self._rng.sample(list(self._states[0]), self._rng.choice((1, 3)))
+        """Read one key, or several in a pipeline or an MGET. Earlier reads have proved `certain_step` complete."""
+        is_mget = self._rng.chance(_MGET_SHARE)
+        if is_mget:
+            keys = self._rng.sample(self._strings, len(self._strings))
+        else:
+            keys = self._rng.sample(list(self._states[0]), self._rng.choice((1, 3)))
 
         def answered(replies: list[Any]) -> None:
             step = certain_step
             if self.has_failed or any(map(_is_error, replies)):
                 return
-            for key, value in zip(keys, replies, strict=True):
-                seen.append(f"{key}={value}")
+            values = replies[0] if is_mget else replies
+            if is_mget:  # Each value is evidence about all others, wherever its key stands.
+                step = max(step, *map(self._step_proved_by, values))
+            found = list(zip(keys, values, strict=True))
+            seen.append(f"{'MGET' if is_mget else 'reads'} {found}")
+            for key, value in found:
                 self._table.count("reads in order checked" if step else "reads before any write")
                 if value != _RIVAL and all(state[key] != value for state in self._states[step:]):
                     self._table.report_violation(TAG_ORDER, f"a reader found {seen} during {self._commands}")
                     return
-                if value not in (None, _RIVAL):
-                    step = max(step, self._certain_steps[int(value)])
+                step = max(step, self._step_proved_by(value))
             if rounds > 1 and not self._is_answered:
                 self._watch(rounds - 1, step, seen)
 
-        self._send(self._rng, [self._read_of(key) for key in keys], answered)
+        self._send(self._rng, [("MGET", *keys)] if is_mget else [self._read_of(key) for key in keys], answered)
+
+    def _step_proved_by(self, value: str | None) -> int:
+        return 0 if value is None or value == _RIVAL else self._certain_steps[int(value)]
 
     def check_end(self, done: Callable[[], None]) -> None:
         """Check that each key has the pipeline's last write, or a rival's. `done` is called unless a read fails."""

@@ -17,17 +17,13 @@ from quorate.api.resp.command import Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.overload_retries import FastPathSession
 from quorate.api.resp.traffic.pipeline import PendingReply
-from quorate.base import limits, steps
+from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.keyspace import hashed_part
-from quorate.data.keys import is_same_version
+from quorate.data.keys import recent_time_at, shows_new_write
 from quorate.data.run_command import run_command
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult
-from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.interface.store import KeyStore
-
-_RECENT_MS: Final = limits.CLOCK_SKEW_MAX_MS
-"""A write with an older timestamp was stored before the reads began."""
 
 
 def add_read(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
@@ -84,11 +80,8 @@ class _Read:
 
     def has_found_new_write(self, recent_time: int) -> bool:
         found = self.result
-        if not isinstance(found, GetResult) or not found.context.clock:
-            return False
-        if found.siblings and found.context.time < recent_time:  # In a collection, a removal leaves no time.
-            return False
-        return self.earlier is None or not is_same_version(self.earlier.context, found.context)
+        earlier = None if self.earlier is None else self.earlier.context
+        return isinstance(found, GetResult) and shows_new_write(found, earlier, recent_time)
 
     def forget_result(self) -> None:
         if isinstance(self.result, GetResult):
@@ -106,7 +99,7 @@ class _TaggedReads:
         self._reads: Final[deque[_Read]] = deque()
         self._sent_count = 0
         self._running_count = 0
-        self._recent_time: Final = (connection.server.clock.wall_ms() - _RECENT_MS) << LOGICAL_BITS
+        self._recent_time: Final = recent_time_at(connection.server.clock.wall_ms())
 
     def add(self, read: _Read) -> None:
         self._reads.append(read)
