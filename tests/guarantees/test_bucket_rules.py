@@ -5,6 +5,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.node.common.writes.write_gate import WriteGate
+from quorate.values.request_parts import data_write_of
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 
@@ -43,7 +44,7 @@ def add_rule_to_gate(cluster, monkeypatch):
     genuine = WriteGate.refusal
 
     def refusal(gate, bucket, stored, request, checks_quota):
-        if bucket_name(stored) == b"b" and "new" in repr((request.value, request.changes)):
+        if bucket_name(stored) == b"b" and "new" in repr(data_write_of(request)):
             return Failure("caller", "forbidden value")
         return genuine(gate, bucket, stored, request, checks_quota)
 

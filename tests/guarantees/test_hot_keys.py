@@ -8,10 +8,11 @@ from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import PutResult
 from quorate.node.available.combined_writes import IN_FLIGHT_MAX, WAIT_MS_MAX
 from quorate.values.elements.changes import DELETE
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.small_cluster import messages_of
 from tests.support.clusters.stalls import pause, start
 from tests.support.protocols.cluster_client import ClusterClient
+from tests.support.protocols.writes import make_write
 
 pytestmark = pytest.mark.sample(3)
 
@@ -26,7 +27,7 @@ class HotKey:
         self.results = {}
 
     def send(self, name, gave_up=None, **fields):
-        request = PutRequest(b"b", b"k", **({"value": name.encode()} | fields))
+        request = make_write(b"b", b"k", **({"value": name.encode()} | fields))
         self.cluster.nodes[self.origin].put(request, lambda result: self.results.update({name: result}), gave_up)
 
     def fill_window(self, **fields):

@@ -9,7 +9,7 @@ from quorate.base.failure import Code
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_17
 from quorate.dynamo.quorum.messages import ForwardReply, HintedRead, Read, Write, WriteReply
 from quorate.dynamo.requests import PutResult
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut, unflatten
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import freeze, pause, start
 from tests.support.protocols.cluster_client import session_of
@@ -289,7 +289,7 @@ def test_a_resent_write_that_was_refused_stops_the_attempts_of_a_relay():
     ((_, _, first),) = cluster.held_back
     cluster.holds = lambda *envelope: False
     assert run(cluster, cluster.others[1], "DEL b:k") == 1
-    relayed = replace(first.request, delivery=replace(first.request.delivery, attempt=1))
+    relayed = replace(unflatten(first.request), delivery=replace(first.request.delivery, attempt=1))
     cluster.call(lambda reply: cluster.coordinate(cluster.replicas[0], relayed, reply, 500))
     assert run(cluster, sender, "GET b:k") is None
 

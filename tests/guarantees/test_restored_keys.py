@@ -9,9 +9,9 @@ from quorate.base.keyspace import stored_bucket
 from quorate.data.tables.storage import TABLE_DECODER, put_request
 from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.elements.elements import HASH
-from quorate.values.requests import PutRequest
 from tests.support.clusters.table_cluster import TABLE, TableCluster, item
 from tests.support.protocols.cluster_client import call, session_of
+from tests.support.protocols.writes import make_write
 
 pytestmark = pytest.mark.extended
 
@@ -47,7 +47,7 @@ class Restore:
         """Damage a key, and return a client that has sent the command to restore it."""
         cluster = self.cluster
         if self._value:
-            request = PutRequest(stored_bucket(b"b", self._staged), key.encode(), **self._value)
+            request = make_write(stored_bucket(b"b", self._staged), key.encode(), **self._value)
             assert cluster.call(lambda reply: cluster.nodes[1].put(request, reply)).done
         self.run(bad_write, key)
         ((_, written),) = call(cluster, "KV.RESTORE", "TIMES", "b", key)

@@ -28,7 +28,8 @@ from quorate.metadata.messages import Candidacy
 from quorate.net.codec import encode_messages
 from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.server.directory.data_directory import GROUP_AND_OTHER_BITS, DataDirectory
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.requests import PutRequest
 from tests.support.clusters.small_machine import Ports, World
 from tests.support.processes.cluster import Cluster as RealCluster
 from tests.support.processes.cluster import MakeCluster, run_cli
@@ -181,7 +182,7 @@ def test_a_relay_between_nodes_cannot_read_their_traffic() -> None:
         async with relay_connections(place, first, encrypted=False, seen=passed.append), running_peers(low, high):
             await high.until_connected(1)
             await low.until_connected(2)
-            message = ForwardPut(1, 2_000, 1, PutRequest(b"cards", b"alice", SECRET_VALUE))
+            message = ForwardPut(1, 2_000, 1, flatten(PutRequest(b"cards", b"alice", SECRET_VALUE)))
             assert high.transport.send(1, message)
             await low.until(lambda: low.handler.messages == [(2, message)])
         assert sum(map(len, passed)) > len(SECRET_VALUE)

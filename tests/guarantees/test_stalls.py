@@ -6,7 +6,7 @@ from functools import cache
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import KINDS, pause, start
 from tests.support.protocols.cluster_client import ClusterClient

@@ -16,7 +16,8 @@ from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.available.leases.messages import LeaseReply
 from quorate.node.queries.indexes.messages import FeedAsk, IndexAsk
 from quorate.node.queries.listing.messages import Scan
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.requests import PutRequest
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
 from tests.support.clusters.stalls import KINDS, freeze, start
 from tests.support.protocols.cluster_client import ClusterClient, server_of
@@ -294,7 +295,7 @@ def test_a_write_whose_reply_is_lost_counts_once(fate):
         [refuse] = cluster.nodes[target].router.cold_requests.on_forward_refused
         cluster.drops = messages_of(ForwardReply)
         for number in range(2 * FORWARDS_SEEN_MAX):
-            refuse(origin, ForwardPut(number, 0, 1, expired), None)
+            refuse(origin, ForwardPut(number, 0, 1, flatten(expired)), None)
         cluster.drops = no_messages
     if fate != "is killed":
         freeze(cluster, origin)

@@ -13,7 +13,8 @@ from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
 from quorate.values.consensus.record_types import Ballot
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.requests import PutRequest
 from tests.support.project.sampling import examples
 
 UINT64_MAX = (1 << 64) - 1
@@ -46,7 +47,7 @@ def test_no_message_is_larger_than_its_estimated_size(value: bytes, entries: int
             UINT64_MAX,
             UINT64_MAX,
             UINT64_MAX,
-            PutRequest(b"b" * 64, LONGEST_KEY, value, LONGEST_CONTENT_TYPE, context, operation=UINT64_MAX),
+            flatten(PutRequest(b"b" * 64, LONGEST_KEY, value, LONGEST_CONTENT_TYPE, context, operation=UINT64_MAX)),
         ),
         ForwardReply(UINT64_MAX, GetResult(context, [sibling] * siblings)),
     ]

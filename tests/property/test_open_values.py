@@ -29,7 +29,8 @@ from quorate.values.pages import layout
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import get_result
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import ChangeElements, PutRequest
 from quorate.values.versions.contexts import context_of
 from tests.support.project.sampling import examples
 
@@ -72,7 +73,7 @@ def request_of(kind, action, members, amount, now_ms):
         "delete": DELETE,
         "other": [Change(ASSIGN, SET + b"1")],
     }.get(action) or [Change(ASSIGN, name, value) for name in names]
-    return PutRequest(b"b", b"k", b"text") if action == "set" else PutRequest(b"b", b"k", changes=tuple(changes))
+    return PutRequest(b"b", b"k", b"text") if action == "set" else ChangeElements(b"b", b"k", tuple(changes))
 
 
 def make_consensus_value(record, pages, now_ms, ttl_ms):
@@ -110,7 +111,8 @@ def test_batched_in_memory_changes_give_the_same_value_as_changes_written_one_by
         request = request_of(kind, *step, 1_000)
         result = single.apply(request)
         outcomes = []
-        after = opened.after(request.changes, outcomes) if opened is not None and request.changes else None
+        changes = changes_of(request)
+        after = opened.after(changes, outcomes) if opened is not None and changes else None
         opened = after or single.opened()
         if opened is None:
             continue

@@ -11,7 +11,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, HASH
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.project.sampling import first_of
 from tests.support.scenarios.element_changes import TIMEOUT_MS, read_value
@@ -71,7 +71,7 @@ def test_a_sequential_client_gets_the_same_replies_as_from_redis(seed: int) -> N
         if command in ("SET", "DEL"):
             request = PutRequest(b"b", b"k", b"%d" % number if command == "SET" else b"", delete=command == "DEL")
         else:
-            request = PutRequest(b"b", b"k", changes=changes_of(command, name, number))
+            request = ChangeElements(b"b", b"k", changes_of(command, name, number))
         result = cluster.call(lambda reply: cluster.coordinate(node, request, reply, TIMEOUT_MS))  # noqa: B023
         if isinstance(result, Failure) and result.kind == "unavailable":
             continue  # The connection was lost in the midst of a read, and nothing was done.

@@ -75,6 +75,15 @@ def write_under_guards(nodes, node, db, key):
         db.execute_command(*part)
 
 
+def run_on_one_key_and_overwrite_several(db, key):
+    assert db.pipeline().hincrby(f"{key}m", "f", 2).hgetall(f"{key}m").execute() == [2, {b"f": b"2"}]
+    double = "return redis.call('HINCRBY', KEYS[1], 'f', redis.call('HGET', KEYS[1], 'f'))"
+    assert db.eval(double, 1, f"{key}m") == 4 and db.hget(f"{key}m", "f") == b"4"
+    assert db.expire(f"{key}m", 900) and db.ttl(f"{key}m") > 800
+    assert db.mset({f"{key}-first": 1, f"{key}-second": 2}) and db.getdel(f"{key}-first") == b"1"
+    assert db.delete(f"{key}-first", f"{key}-second", f"{key}m") == 2
+
+
 def commit_unless_watched_key_changes(db, key):
     with db.pipeline() as pipe:
         pipe.watch(f"{key}-watched")
@@ -114,6 +123,7 @@ def test_each_release_serves_the_guards_moves_and_transactions_of_the_other(node
                 for bucket in ("lww", "none"):
                     edit_strings_and_move(db, f"{bucket}:{node}.{number}")
                     write_under_guards(nodes, node, db, f"{bucket}:{node}.{number}")
+                    run_on_one_key_and_overwrite_several(db, f"{bucket}:{node}.{number}")
                 commit_unless_watched_key_changes(db, f"none:{node}.{number}")
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda node: contend(nodes, node), NODES))

@@ -21,7 +21,8 @@ from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.interface.membership import Leave
 from quorate.node.messages import CODEC
 from quorate.storage.envelope import digest_of, pack
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut
+from quorate.values.requests import PutRequest
 from tests.support.clusters.exchange_cluster import run_exchange, stored_bodies
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster

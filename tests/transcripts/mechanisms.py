@@ -7,7 +7,7 @@ from quorate.interface.membership import Replace
 from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
 from quorate.replica.consensus import messages as group
 from quorate.replica.tombstones.messages import Collect, CollectAsk
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.small_cluster import messages_to
 from tests.support.scenarios.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, sweep
 from tests.transcripts import notation

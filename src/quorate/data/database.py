@@ -14,7 +14,7 @@ from quorate.data.key_locks import KeyLocks
 from quorate.data.keys import Key
 from quorate.data.long_steps import LongSteps
 from quorate.data.waiting import WaitQueues
-from quorate.interface.store import KeyStore
+from quorate.interface.store import Store
 
 
 class TransactionTooLarge(CallerError):
@@ -34,7 +34,7 @@ class Database:
 
     def __init__(
         self,
-        store: KeyStore,
+        store: Store,
         clock: Clock,
         scheduler: Scheduler,
         random: Callable[[], float],

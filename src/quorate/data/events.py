@@ -16,7 +16,7 @@ from quorate.interface.notifications.protocol import Event, Notifications
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.values.elements import changes as actions
 from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite, PutRequest
 
 STRING_WRITTEN: Final = b"$"
 DELETED: Final = b"del"
@@ -111,12 +111,12 @@ Write = tuple[Key, Sequence[bytes], Sequence[bytes]]
 """A key, the effects of a write on it, and the arguments of the Redis command that made the write."""
 
 
-def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
+def effects_of(request: DataWrite, result: PutResult) -> list[bytes]:
     """Return the effects that a put has had on its key. The list is empty if the put has changed nothing."""
     # Skip refused puts, and writes to a bucket that a bulk load is still preparing, which clients cannot see yet.
     if not result.done or bucket_name(request.bucket) != request.bucket:
         return []
-    if not request.changes:
+    if type(request) is PutRequest:
         has_ttl = request.ttl_ms > 0 or request.expiry_ms
         return [DELETED] if request.delete else [STRING_WRITTEN, EXPIRE_EVENT] if has_ttl else [STRING_WRITTEN]
     effects: dict[bytes, None] = {}

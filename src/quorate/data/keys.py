@@ -13,7 +13,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context
 from quorate.interface.store import KeyStore
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_UNCHANGED
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite, PutRequest
 
 Key = tuple[bytes, bytes]
 """A bucket and a key within it."""
@@ -93,7 +93,7 @@ def refuse_during_conversion(store: KeyStore, keys: Iterable[Key]) -> None:
         raise Failed(BECOMING_CONFLICTS_NONE)
 
 
-def require_accepted(store: KeyStore, writes: Iterable[PutRequest]) -> None:
+def require_accepted(store: KeyStore, writes: Iterable[DataWrite]) -> None:
     """Raise `CallerError` or `Failed` if a bucket refuses one of `writes`, so that they do not stop halfway."""
     gate = store.gate
     for write in writes:

@@ -56,7 +56,9 @@ from quorate.values.elements.changes import (
     writes_stream,
 )
 from quorate.values.elements.elements import HASH, LIST, SORTED_SET, STREAM
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of, with_step
+from quorate.values.requests import ChangeElements, DataWrite, FetchAndHold, PutRequest, WriteEnvelope
+from quorate.values.step_types import LockedWrite
 
 type Operation[T] = Coroutine[Any, Any, T]
 """A coroutine of the data layer, or one that is done already (`data.workspaces.operations`). It may raise `Failed` or
@@ -65,6 +67,9 @@ type Operation[T] = Coroutine[Any, Any, T]
 _ELEMENT_OVERHEAD_BYTES: Final = 100
 """The memory that one element of a collection takes, beyond its name and value."""
 _QUEUE_KINDS: Final = frozenset([LIST, SORTED_SET, STREAM])
+
+
+type _Request = GetRequest | WriteEnvelope | ExpiryRequest | KeysRequest | EntriesRequest | FeedRequest
 
 
 class Session:
@@ -258,13 +263,23 @@ class Session:
             require(self.account, Need.READ, key[0])
         return self.workspace.open_value(key)
 
-    def put(self, request: PutRequest) -> Operation[PutResult]:
-        return done(put_at_leader(self, request)) if self.at_leader else self._put(request)
+    def put(self, request: DataWrite, step: LockedWrite | None = None) -> Operation[PutResult]:
+        """Write a key. A transaction that commits by this write passes its `step`."""
+        return done(put_at_leader(self, request)) if self.at_leader else self._put(request, step)
 
-    async def _put(self, request: PutRequest) -> PutResult:
+    async def fetch_and_hold(self, request: FetchAndHold) -> GetResult:
+        require(self.account, Need.WRITE, request.bucket)
+        request = self._with_options(request)
+        send = partial(send_write, self.database.store.put, self._gave_up_before_writing())
+        answer: PutResult | Failure = await steps.Wait(partial(send, request))
+        found = raise_if_failure(await self.retry(send, request, answer) if type(answer) is Failure else answer).before
+        assert found is not None, "the coordinator replies with the key's value"
+        return found
+
+    async def _put(self, request: DataWrite, step: LockedWrite | None) -> PutResult:
         require(self.account, Need.WRITE, request.bucket)
         size = _size_of_request(request)
-        if request.changes:
+        if type(request) is not PutRequest:
             _require_support(self.database.store, request)
             for _ in () if self.workspace is None or self.in_script else self.workspace.preparing(request):
                 await self.pause()
@@ -279,9 +294,9 @@ class Session:
         if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
-            answer = await steps.Wait(partial(self._send_put, gave_up, request))
+            answer = await steps.Wait(partial(self._send_put, gave_up, step, request))
         if type(answer) is Failure:
-            answer = await self.retry(partial(self._send_put, gave_up), request, answer)
+            answer = await self.retry(partial(self._send_put, gave_up, step), request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The bucket became `conflicts=none` after the command had chosen this kind of write. Report that,
                 # instead of blaming the client's input.
@@ -296,7 +311,7 @@ class Session:
             self.note((request.bucket, request.key), events.UNNAMED)
         # Let blocked clients pop the new elements. Skip this for a conditional put, which commits a transaction that
         # still holds its locks.
-        if request.changes and not request.condition and _adds_to_awaited_key(self.database.store, request):
+        if type(request) is not PutRequest and _adds_to_awaited_key(self.database.store, request):
             self.pushed[request.bucket, request.key] = None
             if self.workspace is None:
                 await self.await_waiters()
@@ -306,7 +321,7 @@ class Session:
         """A command that is partly done, such as an MSET that has written a key, finishes without its client."""
         return never_gives_up if self.has_written else self.gave_up
 
-    def _with_options(self, request: PutRequest) -> PutRequest:
+    def _with_options[W: WriteEnvelope](self, request: W) -> W:
         settings = self.settings
         options = settings.options
         if options is not DEFAULTS:
@@ -323,7 +338,7 @@ class Session:
         if not 0 < self.left_ms() < 2 * PUSH_WAIT_MS:
             await self.database.store.transactions().watches.await_waiters(keys)
 
-    async def _record_put_effects(self, request: PutRequest, result: PutResult) -> None:
+    async def _record_put_effects(self, request: DataWrite, result: PutResult) -> None:
         key = (request.bucket, request.key)
         effects = events.effects_of(request, result)
         if self.database.store.notifications.interest & SUBSCRIBES and events.only_removes(effects):
@@ -340,9 +355,12 @@ class Session:
             if len(self.unannounced) >= events.ANNOUNCED_WRITES_MAX:
                 self.announce_writes()
 
-    def _send_put(self, gave_up: GaveUp, request: PutRequest, reply: PutReply) -> None:
-        is_pop = self.settings.has_left is not never and bool(request.changes)
-        if is_pop and not self.is_consensus_key((request.bucket, request.key)):
+    def _send_put(self, gave_up: GaveUp, step: LockedWrite | None, request: DataWrite, reply: PutReply) -> None:
+        if step is not None:
+            send_write(self.database.store.put, gave_up, with_step(request, step), reply)
+            return
+        may_pop = self.settings.has_left is not never
+        if may_pop and type(request) is not PutRequest and not self.is_consensus_key((request.bucket, request.key)):
             request, reply = self.store.guard_pop(request, reply, self.settings.has_left)
         send_write(self.store.put, gave_up, request, reply)
 
@@ -358,15 +376,13 @@ class Session:
             self.note((request.bucket, request.key), events.effects_of_expiry(request, result, self.now_ms()))
         return result
 
-    async def ask[T, R: (GetRequest, PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)](
-        self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R
-    ) -> T:
+    async def ask[T, R: _Request](self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R) -> T:
         """Send `request` through the store's method `ask`, with this command's time limit, and return the result."""
         request = replace(request, timeout_ms=self.left_ms())
         answer: T | Failure = await steps.Wait(partial(ask, request))
         return raise_if_failure(await self.retry(ask, request, answer) if type(answer) is Failure else answer)
 
-    async def retry[T, R: (GetRequest, PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedRequest)](
+    async def retry[T, R: _Request](
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
         """Send a request again for as long as its `answer` is a temporary failure, and return the last answer."""
@@ -439,7 +455,7 @@ def stop_if_abandoned(session: Session) -> None:
 async def _drop_expired_fields(session: Session, key: Key, only_some: bool) -> None:
     """Remove a hash's expired fields. Then a node with a slower clock cannot show them again, and counting the
     fields need not skip them. A failure is harmless, because reads hide expired fields anyway."""
-    request = PutRequest(*key, changes=(Change(DROP_EXPIRED, HASH),))
+    request = ChangeElements(*key, (Change(DROP_EXPIRED, HASH),))
     while session.is_consensus_key(key) and session.connected:
         result: PutResult | Failure = await steps.Wait(partial(session.store.put, request))
         dropped = 0 if isinstance(result, Failure) else cast(int, result.outcomes[0])
@@ -447,7 +463,7 @@ async def _drop_expired_fields(session: Session, key: Key, only_some: bool) -> N
             return
 
 
-def put_at_leader(session: Session, request: PutRequest) -> PutResult:
+def put_at_leader(session: Session, request: DataWrite) -> PutResult:
     """Write without waiting. The client's node has dealt with deadlines, memory and the client's presence."""
     workspace = session.workspace
     assert workspace is not None, "a leader runs commands in a workspace"
@@ -459,7 +475,7 @@ def put_at_leader(session: Session, request: PutRequest) -> PutResult:
     key = (request.bucket, request.key)
     if session.settings.announces:
         session.note(key, _effects_at_leader(session, workspace, request, answer))
-    for change in request.changes:
+    for change in changes_of(request):
         if change.name[:1] in _QUEUE_KINDS and adds_data(change) and not request.condition:
             session.pushed[key] = None
             break
@@ -467,7 +483,7 @@ def put_at_leader(session: Session, request: PutRequest) -> PutResult:
 
 
 def _effects_at_leader(
-    session: Session, workspace: Workspace, request: PutRequest, result: PutResult
+    session: Session, workspace: Workspace, request: DataWrite, result: PutResult
 ) -> Sequence[bytes]:
     interest = session.database.store.notifications.interest
     if not interest:
@@ -481,7 +497,7 @@ def _effects_at_leader(
     return effects
 
 
-def _require_support(store: KeyStore, request: PutRequest) -> None:
+def _require_support(store: KeyStore, request: ChangeElements) -> None:
     """Raise if the put writes a stream or field TTLs to a bucket that does not support them. The session checks
     this, and not each command, so that copies and imports are checked too."""
     if writes_stream(request.changes):
@@ -490,8 +506,8 @@ def _require_support(store: KeyStore, request: PutRequest) -> None:
         require_field_ttls(store, (request.bucket, request.key))
 
 
-def _adds_to_awaited_key(store: KeyStore, request: PutRequest) -> bool:
-    is_awaited = store.transactions().watches.is_awaited((request.bucket, request.key))
+def _adds_to_awaited_key(store: KeyStore, request: ChangeElements) -> bool:
+    is_awaited = not request.condition and store.transactions().watches.is_awaited((request.bucket, request.key))
     return is_awaited and any(map(adds_data, request.changes))
 
 
@@ -519,7 +535,7 @@ def _may_resend(request: Any, failure: Failure) -> bool:
         return False
     if type(request) is EntriesRequest and request.members and failure.kind == "unavailable":
         return False  # Its page ends early instead, and the next one may use other members.
-    return type(request) is not PutRequest or (request.origin_node is None and request.delivery is None)
+    return not isinstance(request, WriteEnvelope) or (request.origin_node is None and request.delivery is None)
 
 
 def size_of(found: GetResult) -> int:
@@ -536,8 +552,10 @@ def size_of(found: GetResult) -> int:
     )
 
 
-def _size_of_request(request: PutRequest) -> int:
-    size = len(request.value)
+def _size_of_request(request: DataWrite) -> int:
+    if type(request) is PutRequest:
+        return len(request.value)
+    size = 0
     for change in request.changes:
         size += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
     return size
@@ -550,17 +568,17 @@ def raise_if_failure[T](result: T | Failure) -> T:
     return result  # type: ignore[return-value]
 
 
-def _may_have_changed(request: PutRequest, result: PutResult) -> bool:
+def _may_have_changed(request: DataWrite, result: PutResult) -> bool:
     """False if the put's condition failed, or if it only removed members that were absent."""
-    if not result.done:
-        return False
+    if not result.done or type(request) is PutRequest:
+        return result.done
     for change in request.changes:
         if change.action not in (REMOVE, POP) and change.action not in GUARDS:
             return True
-    return not request.changes or any(result.outcomes)
+    return any(result.outcomes)
 
 
-def _publication_for(session: Session, request: PutRequest | ExpiryRequest) -> bytes:
+def _publication_for(session: Session, request: DataWrite | ExpiryRequest) -> bytes:
     store = session.database.store
     if not session.settings.announces or not store.notifications.interest:
         return b""

@@ -12,7 +12,7 @@ from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session
 from quorate.dynamo.requests import PutResult
 from quorate.values.elements.changes import LOCK_TARGET, RELEASE, Change
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 _RETRY_DELAY_MS: Final = 100
 _LOCK_UNANSWERED_ERROR: Final = "a key's coordinator did not answer, and nothing was written; try again"
@@ -61,5 +61,5 @@ async def _send(session: Session, key: Key, action: int) -> PutResult | Failure:
     apart.adjust(lock_token=0)
     if action == RELEASE:
         apart.gave_up = never_gives_up
-    request = PutRequest(*key, changes=(Change(action, b"", session.settings.lock_token),))
+    request = ChangeElements(*key, (Change(action, b"", session.settings.lock_token),))
     return await outcome_of(apart, apart.put(request))

@@ -19,19 +19,22 @@ from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Context, encode_rec
 from quorate.dynamo.versions.version_vectors import join
 
 
-class Coordinator(Routing):
+class Coordinator(Routing[Put[PlainPutRequest]]):
     """Coordinates the gets and puts that `Routing` assigns to this node."""
 
     def __init__(self, operations: Operations) -> None:
         super().__init__(operations)
         self._get_batches = GetBatches(operations)
-        self._quorum = QuorumPut(operations)
+        self._quorum: QuorumPut[Put[PlainPutRequest]] = QuorumPut(operations)
 
     def _coordinate_get(self, get: Get) -> None:
         if not self._get_batches.take(get):
             super()._coordinate_get(get)
 
-    def coordinate_put(self, put: Put) -> None:
+    def _has_context(self, put: Put[PlainPutRequest]) -> bool:
+        return put.request.context is not None
+
+    def coordinate_put(self, put: Put[PlainPutRequest]) -> None:
         """Choose the nodes that get the put, add its version to the local record, and replicate that record."""
         bucket = put.bucket
         plan = self._quorum.plan(bucket, put.placement, put.w, bucket.is_strict(put.placement) or put.request.strict)

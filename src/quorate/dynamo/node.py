@@ -81,7 +81,7 @@ class DynamoNode:
 
     def put(self, request: PlainPutRequest, reply: PutReply, limit: Limit | None = None) -> None:
         limit = limit or Limit(self.parts.ports.clock)
-        self._coordinator.put(Put(self.parts.view.bucket(request.bucket), request, reply, limit))
+        self._coordinator.put(Put(self.parts.view.bucket(request.bucket), request, reply, limit, len(request.value)))
 
     def on_connected(self, member: int) -> None:
         self.parts.peers.on_connected(member)

@@ -1,7 +1,7 @@
 """The data types of get and put requests, and of their results."""
 
 from collections.abc import Callable
-from typing import Annotated
+from typing import Annotated, Protocol, final
 
 import msgspec
 from msgspec import Meta
@@ -23,6 +23,7 @@ from quorate.dynamo.versions.record import (
 from quorate.storage.element_types import CONTEXT_MARKS_MAX, ObservedReset, Paged
 
 
+@final
 class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     bucket: Bucket
     key: Key
@@ -32,6 +33,25 @@ class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The time limit of the get. 0 selects the node's default."""
     is_internal: bool = False
     """True if the get prepares or validates a transaction. It then counts as neither a hit nor a miss."""
+
+
+class PutEnvelope(Protocol):
+    """The fields of a write that routing and forwarding read, whatever it writes (`PlainPutRequest` explains them)."""
+
+    @property
+    def bucket(self) -> bytes: ...
+
+    @property
+    def key(self) -> bytes: ...
+
+    @property
+    def w(self) -> int: ...
+
+    @property
+    def timeout_ms(self) -> int: ...
+
+    @property
+    def strict(self) -> bool: ...
 
 
 class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):

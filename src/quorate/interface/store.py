@@ -8,7 +8,7 @@ adds to it.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, final
 
 import msgspec
 
@@ -39,13 +39,14 @@ from quorate.values.elements.changes import ALWAYS
 from quorate.values.indexes.declarations import Index, IndexChange
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import PageSet
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite, WriteRequest
 from quorate.values.transactions.protocol import Transactions
 
 if TYPE_CHECKING:
     from quorate.interface.snapshots import Snapshots
 
 
+@final
 class ExpiryRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Changes only the TTL of a key. A value that is put concurrently keeps its own TTL."""
 
@@ -151,7 +152,7 @@ class Gate(Protocol):
     def table_buckets(self) -> Mapping[bytes, None]:
         """The buckets that are reserved for DynamoDB's API (`data.tables.internal_keys`)."""
 
-    def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
+    def refusal_by_name(self, request: DataWrite, checks_quota: bool) -> Failure | None:
         """The failure that `request` would get from its bucket now."""
 
     def read_refusal(self, bucket: bytes) -> Failure | None:
@@ -185,7 +186,7 @@ class KeyStore(Protocol):
     def get(self, request: GetRequest, reply: Callable[[GetResult | Failure], None]) -> None: ...
 
     def put(
-        self, request: PutRequest, reply: Callable[[PutResult | Failure], None], gave_up: GaveUp | None = None
+        self, request: DataWrite, reply: Callable[[PutResult | Failure], None], gave_up: GaveUp | None = None
     ) -> None: ...
 
     def change_expiry(
@@ -202,8 +203,8 @@ class KeyStore(Protocol):
         """Fetch the `missing` pages of a large collection from other nodes."""
 
     def guard_pop(
-        self, request: PutRequest, reply: PutReply, has_left: Callable[[], bool]
-    ) -> tuple[PutRequest, PutReply]:
+        self, request: ChangeElements, reply: PutReply, has_left: Callable[[], bool]
+    ) -> tuple[ChangeElements, PutReply]:
         """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
@@ -392,6 +393,9 @@ class Indexes(Protocol):
 
 class Store(KeyStore, ClusterMember, Protocol):
     """The complete API of a node: key operations, cluster administration, indexes and snapshots."""
+
+    def put(self, request: WriteRequest, reply: PutReply, gave_up: GaveUp | None = None) -> None:
+        """Like `KeyStore.put`, but for every kind of write."""
 
     @property
     def admin(self) -> ClusterAdmin: ...

@@ -49,8 +49,10 @@ from quorate.replica.retries.deduplication_store import row_keys_of
 from quorate.replica.retries.messages import DeduplicationAsk
 from quorate.storage.cold_reads import RowFinder
 from quorate.values.crdt.messages import PartialWrite
+from quorate.values.flat_writes import ForwardPut, unflatten
 from quorate.values.pages.layout import may_be_paged, roots_in
-from quorate.values.requests import AGE_MAX_MS, ForwardPut, PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import AGE_MAX_MS, WriteEnvelope, WriteRequest
 
 log: Final = logging.getLogger(__name__)
 
@@ -62,7 +64,7 @@ _READ_MESSAGES: Final = frozenset({Read, HintedRead, LocalRead})
 _WRITE_MESSAGES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
 _BATCH_REPLIES: Final[dict[type, type]] = {PeerReadBatch: PeerReadBatchReply, PeerWriteBatch: PeerWriteBatchReply}
 
-_Request = GetRequest | PutRequest | ExpiryRequest
+_Request = GetRequest | WriteRequest | ExpiryRequest
 _QueuesAndRows = tuple[Sequence[object], RowFinder]
 """The queues ("lanes") in which a message waits its turn, and a function that lists the rows it needs from disk."""
 
@@ -133,7 +135,8 @@ class ColdRequests(Component):
             name = view.bucket_epochs.live(name)
         partition, placement = self._place_key(view.bucket(name), name, request.key)
         key, writes = storage_key(partition, name, request.key), type(request) is not GetRequest
-        names = [change.name for change in getattr(request, "changes", ())]
+        write = request if isinstance(request, WriteEnvelope) else None
+        names = [] if write is None else [change.name for change in changes_of(write)]
 
         def find() -> list[Row]:
             if is_local:
@@ -145,7 +148,7 @@ class ColdRequests(Component):
                 rows += self._cold_hint_rows(key, placement.all_replicas)
             return rows
 
-        place = request.place if type(request) is PutRequest else None
+        place = None if write is None else write.place
         return [key] if place is None else [key, place.run], find
 
     def _cold_hint_rows(self, key: bytes, replicas: Sequence[int]) -> list[Row]:
@@ -236,7 +239,7 @@ class ColdRequests(Component):
     def _needs_of_message(self, member: int, message: Any) -> _QueuesAndRows | None:
         kind = type(message)
         if kind in _FORWARD_MESSAGES:
-            return self._needs_of_request(message.request)
+            return self._needs_of_request(unflatten(message.request) if kind is ForwardPut else message.request)
         if issubclass(kind, GroupMessage):
             return self._needs_of_group(member, message)
         if kind is LeaseEnd:  # The end of a lease must not overtake the request for that lease.
@@ -306,6 +309,6 @@ class ColdRequests(Component):
 
 def _deduct_wait(request: _Request, waited_ms: int) -> _Request:
     """Deduct the wait from a request's own time limit, and add it to the age of a retry."""
-    if isinstance(request, PutRequest) and request.age_ms >= 0:
+    if isinstance(request, WriteEnvelope) and request.age_ms >= 0:
         request = replace(request, age_ms=min(request.age_ms + waited_ms, 2 * AGE_MAX_MS))
     return replace(request, timeout_ms=request.timeout_ms - waited_ms) if request.timeout_ms else request

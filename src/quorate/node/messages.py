@@ -35,7 +35,7 @@ from quorate.replica.consensus import messages as groups
 from quorate.replica.pages import messages as pages
 from quorate.replica.retries import messages as retries
 from quorate.replica.tombstones import messages as tombstones
-from quorate.values import requests
+from quorate.values import flat_writes
 from quorate.values.crdt import messages as crdt
 
 CODEC: Final = Codec(
@@ -45,7 +45,7 @@ CODEC: Final = Codec(
     restore,
     stored_replies,
     transfers,
-    requests,
+    flat_writes,
     batches,
     buckets,
     consensus,

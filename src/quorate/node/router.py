@@ -4,12 +4,13 @@ A bucket is either always writable, as in the Dynamo paper, or has `conflicts=no
 
 | path | serves | module |
 |---|---|---|
-| plain | whole values in always-writable buckets, and all gets there | `node.available.plain.path` |
-| merging | writes of counters and collections in always-writable buckets | `node.available.merging.path` |
-| group | everything in `conflicts=none` buckets (`bucket.uses_consensus`) | `node.consistent.groups.path` |
+| plain | gets and `PutRequest` in always-writable buckets | `node.available.plain.path` |
+| merging | `ChangeElements`, `FetchAndHold` and `CommitHeld` there | `node.available.merging.path` |
+| group | everything in `conflicts=none` buckets, and transactions | `node.consistent.groups.path` |
 
-Each path extends the paper's `Routing`, and passes writes through the same `Admission`.
-A change of a TTL becomes a put under `conflicts=none`, and otherwise runs in `node.available.expiry.operation`.
+`values.requests` has the kinds of write. Each path extends the paper's `Routing`, and passes writes through the same
+`Admission`, which refuses a kind that the bucket cannot serve.
+A change of a TTL becomes an `ExpiryByConsensus`, or else runs in `node.available.expiry.operation`.
 
 Each bucket epoch is stored under its own name. So the router first rewrites the request to use the name of the
 live one (`node.common.buckets.live_buckets`).
@@ -50,7 +51,16 @@ from quorate.node.common.writes.key_queues import KeyQueues, WaitingRequest
 from quorate.node.consistent.groups.path import GroupPath, change_consensus_expiry
 from quorate.node.consistent.local_reads import LocalReads
 from quorate.replica.storage import NodeStorage
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import uses_hold, value_bytes_of
+from quorate.values.requests import (
+    ChangeElements,
+    FetchAndHold,
+    PutRequest,
+    RunPrograms,
+    TransactionStep,
+    TransactionWrite,
+    WriteRequest,
+)
 
 
 class Router(NodeContext):
@@ -73,7 +83,7 @@ class Router(NodeContext):
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         operations, admission = PlainOperations(self), Admission(self, self.live_buckets, self.lone_writes)
-        self._plain_path = PlainPath(operations, admission, self.leases.requeuer)
+        self._plain_path = PlainPath(operations, admission)
         self.quorum_put = self._plain_path.quorum
         self._merging_path = MergingPath(operations, admission, self.leases)
         self.group_path = GroupPath(operations, admission, self.leases.locks)
@@ -105,11 +115,12 @@ class Router(NodeContext):
         else:
             self._plain_path.get(get)
 
-    def put(self, request: PutRequest, reply: PutReply, gave_up: GaveUp | None = None) -> None:
-        traffic = self.load.traffic
-        traffic.countdown -= 1
-        if traffic.countdown <= 0:
-            traffic.sample(request.bucket, request.key, True)
+    def put(self, request: WriteRequest, reply: PutReply, gave_up: GaveUp | None = None) -> None:
+        if type(request) is not RunPrograms:  # Its sender has sampled the keys of its programs.
+            traffic = self.load.traffic
+            traffic.countdown -= 1
+            if traffic.countdown <= 0:
+                traffic.sample(request.bucket, request.key, True)
         limit = Limit(self.ports.clock, CLIENT, 0, gave_up)
         limit.may_extend = may_outlast_limit(request)
         if self._cold_reads.is_on:
@@ -117,7 +128,7 @@ class Router(NodeContext):
         else:
             self._choose_path(request, reply, limit, False)
 
-    def route_put(self, request: PutRequest, reply: PutReply, limit: Limit, caught_up: bool = False) -> None:
+    def route_put(self, request: WriteRequest, reply: PutReply, limit: Limit, caught_up: bool = False) -> None:
         if self.ports.clock.is_in_doubt():
             self.ports.clock.after_doubt(partial(self.route_put, request, reply, limit, caught_up))
             return
@@ -132,7 +143,7 @@ class Router(NodeContext):
         else:
             reply(self.load.count_failed_put(limit.failure()))
 
-    def _choose_path(self, request: PutRequest, reply: PutReply, limit: Limit, caught_up: bool) -> None:
+    def _choose_path(self, request: WriteRequest, reply: PutReply, limit: Limit, caught_up: bool) -> None:
         if self.view.has_bucket_epochs:
             live = self.live_buckets.direct_put_to_live_epoch(request, reply, limit)
             if live is None:
@@ -140,11 +151,15 @@ class Router(NodeContext):
             request, reply = live
         bucket = self.view.bucket(request.bucket)
         if bucket.uses_consensus:
-            self.group_path.put(Put(bucket, request, reply, limit))
-        elif request.changes:
-            self._merging_path.put(Put(bucket, request, reply, limit))
-        else:
-            self._plain_path.put(PlainPut(bucket, request, reply, limit, caught_up))
+            self.group_path.put(Put(bucket, request, reply, limit, value_bytes_of(request)))
+            return
+        match request:
+            case PutRequest():
+                self._plain_path.put(PlainPut(bucket, request, reply, limit, caught_up))
+            case ChangeElements() | FetchAndHold():
+                self._merging_path.put(Put(bucket, request, reply, limit))
+            case TransactionStep() | TransactionWrite() | RunPrograms():
+                self.group_path.put(Put(bucket, request, reply, limit))  # Its admission refuses them.
 
     def pause_leaders(self, members: list[int]) -> Awaitable[None]:
         return self.group_path.groups.pause.everywhere(members)
@@ -188,8 +203,8 @@ class Router(NodeContext):
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Serve a key's queued requests. Choose the path anew, as the bucket's `conflicts` may have changed since."""
         first = requests[0].request
-        # If its bucket has changed to `conflicts=none` meanwhile, the merging path refuses a batch.
-        if self.view.bucket_of(key).uses_consensus and not (type(first) is PutRequest and first.batch is not None):
+        # If its bucket has changed to `conflicts=none` meanwhile, the merging path refuses a hold.
+        if self.view.bucket_of(key).uses_consensus and not uses_hold(first):
             self.group_path.serve_queued(key, requests, done)
         else:
             self._merging_path.serve_queued(key, requests, done)

@@ -13,5 +13,5 @@ Each row may use the rows below it:
     versions       merging two records; contexts; retried writes
     elements       the fields, members and counter shards in a record
 
-Start with `versions.algebra`, and then `elements.elements`. `requests` defines a put.
+Start with `versions.algebra`, and then `elements.elements`. `requests` defines the kinds of write.
 """

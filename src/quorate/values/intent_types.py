@@ -28,7 +28,7 @@ class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
     ttl_ms: Count = 0
     """The Unix time and the bucket's default TTL when the intent was stored. The write is applied with these values."""
     write: Body = b""
-    """The encoded `PutRequest` to apply on commit; empty if the transaction only read this key."""
+    """The write to apply on commit (`values.flat_writes`); empty if the transaction only read this key."""
 
 
 class CommitRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):

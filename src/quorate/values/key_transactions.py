@@ -1,21 +1,20 @@
-"""What a batch on one always-writable key adds to its puts (`node.available.merging.key_transactions`)."""
+"""The terms of a transaction on one always-writable key (`node.available.merging.key_transactions`)."""
 
 from enum import IntEnum
-from typing import Annotated, Final
+from typing import Final
 
 import msgspec
-from msgspec import Meta
 
 from quorate.base.ranges import Count
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record_types import Context
 
 KEY_HOLD_MS_MAX: Final = 500
-"""How long other writes of the key may wait for a batch. It is well below a request's timeout."""
+"""How long other writes of the key may wait for its commit. It is well below a request's timeout."""
 
 
 class CommitNeed(IntEnum):
-    """Which nodes a commit needs. A batch has the greatest need among its commands."""
+    """Which nodes a commit needs. A transaction has the greatest need among its commands."""
 
     QUORUM = 0
     """Any `w` nodes. The commit takes the key's lease if it can."""
@@ -31,19 +30,6 @@ class KeyState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     version: Context
     expiry_ms: Count | None
     """None if the key is absent."""
-
-
-class KeyTransactionStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    token: Count
-    """A random number that the requests of one batch share."""
-    hold_ms: Annotated[int, Meta(ge=0, le=KEY_HOLD_MS_MAX)]
-    """How long the coordinator waits for the commit, after it has replied with the key's value."""
-    read: KeyState | None = None
-    """In a commit, what the batch has read. None in the request that fetches the key."""
-    need: CommitNeed = CommitNeed.QUORUM
-    needs_replica: bool = True
-    """True if fallbacks cannot serve the commit, because a command has removed data or has found none
-    (`values.crdt.removals`). Quorate 0.17 ignores this field and does not send it, so the default is the safe value."""
 
 
 def state_of(found: GetResult) -> KeyState:

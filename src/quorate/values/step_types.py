@@ -1,4 +1,4 @@
-"""The steps of a transaction. Each travels in a put of the key that it concerns (`PutRequest.step`).
+"""The steps of a transaction. Each is sent to its key in a `TransactionStep` or `TransactionWrite`.
 
 `values.transactions.protocol` explains their order. A `ticket` is the number under which the transaction holds locks
 (`node.consistent.lock_table`), or 0 if it has none.
@@ -46,7 +46,7 @@ class Commit(_Step, frozen=True, tag=3):
 
 
 class Check(_Step, frozen=True, tag=4):
-    """Ask the primary key whether the transaction is committed, aborted or still open. The put's context is the version
+    """Ask the primary key whether the transaction is committed, aborted or still open. Its `context` is the version
     that the commit expects."""
 
     transaction: Hash
@@ -131,16 +131,11 @@ class Validate(_Step, frozen=True, tag=14):
     """Among the puts of a `CommitAll`: check the version of a key that was only read."""
 
 
-class RunBatch(_Step, frozen=True, tag=15):
-    """Run *programs*, which are whole transactions, at the group's leader (`node.consistent.groups.batches`)."""
-
-    batch: Body
-    """The encoded `values.transactions.protocol.ProgramBatch`."""
-
-
 VerdictStep = Check | Abort | Conclude
 """The steps that ask a primary key for the verdict on a transaction."""
-LockStep = Reserve | Release | LockedWrite
-GroupStep = CommitAll | CommitLarge | RunBatch
-"""The steps that use several keys of one replica group."""
-Step = Prepare | Guard | Commit | VerdictStep | Apply | Discard | Forget | LockStep | Validate | GroupStep
+KeyStep = Guard | VerdictStep | Apply | Discard | Forget | Reserve | Release | Validate
+"""The steps that bring no data."""
+WritingStep = Prepare | Commit | LockedWrite | CommitAll | CommitLarge
+"""The steps that come with a write of their key."""
+Step = KeyStep | WritingStep
+"""The tag 15 is taken (`values.flat_writes`)."""

@@ -18,7 +18,7 @@ from quorate.client.wire.protocol import NO_SLOT, Command, Safety, encode
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Sibling
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate_testing.sim.base.buckets import BUCKET_REGISTERS
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
@@ -104,14 +104,14 @@ class RegisterLoad:
         """Choose the routing, not a node: 0 lets the library route, and 1 uses a random node, which forwards."""
         return rng.below(2)
 
-    def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:
+    def send(self, client: RegisterClient, node: int, request: GetRequest | DataWrite, entry: None) -> None:
         self._start_task(self._send_request(client, node, request))
 
-    async def _send_request(self, client: RegisterClient, node: int, request: GetRequest | PutRequest) -> None:
+    async def _send_request(self, client: RegisterClient, node: int, request: GetRequest | DataWrite) -> None:
         command, invoked_us = command_of(request), self.now_us
         if node:
             command.slot = NO_SLOT
-        command.repeated = isinstance(request, PutRequest) and request.repeated
+        command.repeated = isinstance(request, DataWrite) and request.repeated
         result: GetResult | PutResult | Failure | None
         try:
             reply = await self._calls[client.number].execute(command, request.bucket, float(request.timeout_ms))
@@ -134,12 +134,12 @@ class RegisterLoad:
             self._failure = self._failure or task.exception()
 
 
-def command_of(request: GetRequest | PutRequest) -> Command:
+def command_of(request: GetRequest | DataWrite) -> Command:
     """The command that a user of the library would send for `request`."""
     bucket, key = request.bucket, request.key
     if isinstance(request, GetRequest):
         return commands.get_command(bucket, key, request.r or None)
-    if request.changes:
+    if isinstance(request, ChangeElements):
         (change,) = request.changes
         name = commands.name_of(bucket, key)
         if isinstance(change.value, int):
@@ -160,10 +160,10 @@ def command_of(request: GetRequest | PutRequest) -> Command:
     return commands.put_command(bucket, key, request.value, operation, None, None, None, None, None, False, condition)
 
 
-def _result_of(request: GetRequest | PutRequest, reply: Any) -> GetResult | PutResult:
+def _result_of(request: GetRequest | DataWrite, reply: Any) -> GetResult | PutResult:
     if isinstance(request, GetRequest):
         return _get_result(reply)
-    if request.changes:
+    if isinstance(request, ChangeElements):
         return PutResult(EMPTY_CONTEXT, 1, (reply,))
     if isinstance(reply, list):
         before = _get_result(reply)

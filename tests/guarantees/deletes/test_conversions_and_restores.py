@@ -27,7 +27,7 @@ from quorate.values.elements.elements import COUNTER
 from quorate.values.expiry.strings import with_own_expiry
 from quorate.values.pages.layout import is_paged, roots_of
 from quorate.values.pages.page_set import children_in
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite, PutRequest
 from tests.support.clusters.conversion_cluster import add, convert_bucket, converted_cluster
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
@@ -435,7 +435,7 @@ def agreed_values(cluster: MembershipCluster) -> list[bytes]:
     return first
 
 
-def with_lost_proposal(later: PutRequest) -> tuple[MembershipCluster, bytes]:
+def with_lost_proposal(later: DataWrite) -> tuple[MembershipCluster, bytes]:
     """Return a cluster and its backup. The backup has an increment that only one replica accepted, and the other
     replicas have since decided `later` instead."""
     cluster = converted_cluster(3, "none")
@@ -482,7 +482,7 @@ def test_a_restored_unchosen_paxos_proposal_changes_no_key() -> None:
 
 @pytest.mark.parametrize("conflicts", ["lww", "siblings", "none"])
 def test_restoring_a_later_backup_of_another_cluster_replaces_an_earlier_restore(conflicts: str) -> None:
-    old, backup = with_lost_proposal(PutRequest(b"b", b"k", changes=add(20)))
+    old, backup = with_lost_proposal(ChangeElements(b"b", b"k", add(20)))
     decided = back_up_record(old)
     old.put(1, b"k", changes=add(300))
     new = converted_cluster(3, conflicts)

@@ -9,7 +9,7 @@ from quorate.dynamo.quorum.messages import ReadReply, Write
 from quorate.interface.store import ExpiryRequest
 from quorate.node.available.expiry.forward import forward_expiry
 from quorate.node.common.peers.messages import WaitingAsk, WaitingReply
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import pause, start
 from tests.support.protocols.cluster_client import ClusterClient

@@ -7,7 +7,7 @@ import pytest
 from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.limits import CLOCK_SKEW_MAX_MS
 from quorate.dynamo.quorum.messages import ForwardGet
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.redis_cluster import RedisCluster, tagged_cluster
 from tests.support.protocols.cluster_client import ClusterClient, session_of
 from tests.support.scenarios.commands import each_always_writable_kind

@@ -15,7 +15,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.values.crdt.messages import ReadAfterPuts
 from quorate.values.elements.changes import ADD, REMOVE, Change
 from quorate.values.elements.elements import HASH
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from tests.support.clusters.redis_cluster import on_numbered_key, tagged_cluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.support.scenarios.commands import add_members_command, agreed_reply, each_always_writable_kind
@@ -189,7 +189,7 @@ def test_a_hash_write_that_races_with_a_field_removal_can_have_an_unknown_outcom
 
     def at_third(change: Change) -> None:
         """Simulate a failure to forward to the first replica."""
-        coordinator, request = cluster.nodes[third].router, PutRequest(b"b", b"{k}0", changes=(change,))
+        coordinator, request = cluster.nodes[third].router, ChangeElements(b"b", b"{k}0", (change,))
         bucket = coordinator.view.bucket(b"b")
         coordinator._merging_path.coordinate_put(
             Put(bucket, request, answers.append, Limit(coordinator.ports.clock, PEER, 1_000))

@@ -10,7 +10,7 @@ from quorate.node.available.leases.contested_keys import CONTESTED_MS
 from quorate.node.available.leases.messages import LeaseAsk
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, DELETE, Change
 from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, encode_score
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.small_cluster import SmallCluster, messages_of
 from tests.support.clusters.stalls import freeze, start
 from tests.support.protocols.cluster_client import session_of
@@ -44,7 +44,7 @@ def races(conflicts, before, changes):
         cluster.link_ms = {(replicas[racers[0]], other): slow_ms for other in replicas}
         results = []
         for place in racers:
-            cluster.coordinate(replicas[place], PutRequest(b"b", b"k", changes=changes), results.append, TIMEOUT_MS)
+            cluster.coordinate(replicas[place], ChangeElements(b"b", b"k", changes), results.append, TIMEOUT_MS)
             cluster.world.run(gap_ms)
         cluster.world.run(100)
         assert len(results) == len(racers)

@@ -12,7 +12,8 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.interface.calls.reports import LocateKey
 from quorate.interface.store import ExpiryRequest
 from quorate.node.consistent.groups.path import change_consensus_expiry
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.requests import PutRequest
 from tests.support.clusters.redis_cluster import RedisCluster, tagged_cluster
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.resp_session import Session, command
@@ -102,7 +103,7 @@ def test_a_forwarded_write_that_arrives_twice_is_applied_once() -> None:
     replicas, (outsider, _) = cluster.preference_list(b"k")
     for other in replicas[1:]:
         cluster.cut(replicas[0], other)
-    forward = ForwardPut(9, 1_000, 1, PutRequest(b"b", b"k", b"v", w=3, strict=True, operation=7))
+    forward = ForwardPut(9, 1_000, 1, flatten(PutRequest(b"b", b"k", b"v", w=3, strict=True, operation=7)))
     cluster.sent.clear()
     cluster.nodes[replicas[0]].on_message(outsider, forward, 0.0)
     cluster.world.run(10)

@@ -11,7 +11,7 @@ from quorate.base.ports import Clock
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetRequest
 from quorate.node.available.leases.messages import TakePrepare
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.redis_cluster import (
     AP,
     EU,

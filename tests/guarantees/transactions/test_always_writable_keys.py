@@ -11,7 +11,7 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
 from quorate.replica.new_versions import FirstRound, yielding_outcome
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.versions.ended_entries import shared_time_entry
 from tests.support.clusters.redis_cluster import RedisCluster, drop, hold_back
 from tests.support.protocols.cluster_client import ClusterClient, session_of

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.base import limits
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.redis_cluster import RedisCluster, hold_back
 from tests.support.protocols.cluster_client import ClusterClient, session_of
 from tests.support.scenarios.commands import each_always_writable_kind

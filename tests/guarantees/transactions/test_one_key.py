@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.values.flat_writes import ForwardPut, unflatten
 from quorate.values.key_transactions import KEY_HOLD_MS_MAX
-from quorate.values.requests import ForwardPut
+from quorate.values.requests import CommitHeld
 from tests.support.clusters.small_cluster import SmallCluster, no_messages
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.support.protocols.command_examples import lines_of
@@ -60,8 +61,7 @@ class Cluster(SmallCluster):
 
 
 def is_commit(message: object) -> bool:
-    step = message.request.batch if isinstance(message, ForwardPut) else None
-    return step is not None and step.read is not None
+    return isinstance(message, ForwardPut) and isinstance(unflatten(message.request), CommitHeld)
 
 
 def multi(*commands: Command) -> list[Command]:

@@ -6,8 +6,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.base.limits import BATCH_REPLIES_BYTES_MAX
-from quorate.values.requests import ForwardPut
-from quorate.values.step_types import RunBatch
+from quorate.values.flat_writes import ForwardPut, RunBatch
 from tests.support.clusters.membership_cluster import JOIN
 from tests.support.scenarios.planted_bugs import caught
 from tests.unit.api.resp.outages import Outage

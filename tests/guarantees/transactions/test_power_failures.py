@@ -12,7 +12,8 @@ from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.storage.envelope import unpack
 from quorate.values.consensus.records import pending_in
 from quorate.values.intent_types import Pending
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import step_of
+from quorate.values.requests import WriteRequest
 from quorate.values.step_types import Apply, Commit
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs
@@ -78,8 +79,8 @@ class TransferScenario:
         node: Any = self.cluster.machines[self.coordinator].node
         coordinator, kept = node.router, list[Callable[[], None]]()
 
-        def put(request: PutRequest, reply: Any) -> None:
-            if type(request.step) is action and not kept:
+        def put(request: WriteRequest, reply: Any) -> None:
+            if type(step_of(request)) is action and not kept:
                 kept.append(lambda: coordinator.put(request, reply))
             else:
                 coordinator.put(request, reply)

@@ -23,8 +23,9 @@ from quorate.node.common.requests.get import result_of
 from quorate.storage.element_types import ObservedReset
 from quorate.values.crdt import seen
 from quorate.values.elements.elements import COUNTER
+from quorate.values.flat_writes import ForwardPut, flatten
 from quorate.values.plain.results import written_context
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import client_context, context_of, without_unseen_rounds
@@ -213,7 +214,7 @@ def test_a_write_forwarded_to_a_non_replica_is_refused_and_not_forwarded_again()
     cluster = SmallCluster(size=5)
     outsider, replicas = _outsider_and_replicas(cluster, b"k")
     cluster.sent.clear()
-    cluster.nodes[outsider].on_message(replicas[0], ForwardPut(9, 1_000, 1, PutRequest(b"b", b"k", b"v")), 0.0)
+    cluster.nodes[outsider].on_message(replicas[0], ForwardPut(9, 1_000, 1, flatten(PutRequest(b"b", b"k", b"v"))), 0.0)
     cluster.world.run(50)
     answers = [message for _, _, message in cluster.sent if isinstance(message, ForwardReply)]
     assert len(answers) == 1

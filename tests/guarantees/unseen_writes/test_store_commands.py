@@ -14,7 +14,7 @@ from quorate.node.available.leases import move_locks
 from quorate.values.elements import rescoring
 from quorate.values.elements.changes import IF_GREATER, RESCORE, Change, are_well_formed
 from quorate.values.pages.adoption import is_builder
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteRequest
 from tests.support.clusters.redis_cluster import (
     RedisCluster,
     on_numbered_key,
@@ -143,7 +143,7 @@ class StalledStoreCommand:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
-    def put(self, request: PutRequest, reply: Any, gave_up=None) -> None:
+    def put(self, request: WriteRequest, reply: Any, gave_up=None) -> None:
         if self._held_writes or move_locks.is_lock_request(request):
             self._node.put(request, reply)
         else:

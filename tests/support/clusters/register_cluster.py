@@ -6,9 +6,9 @@ from typing import Any
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.replica.consensus.messages import Accept, Prepare
-from quorate.values.requests import PutRequest
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import Rule, SmallCluster, messages_to
+from tests.support.protocols.writes import make_write
 
 
 def register_cluster(size: int, **more: Any) -> SmallCluster:
@@ -25,7 +25,7 @@ def proposals_to(*nodes: int) -> Rule:
 
 
 def put(cluster: SmallCluster, node: int, value: bytes = b"", **more: Any) -> Any:
-    return cluster.call(lambda reply: cluster.nodes[node].put(PutRequest(b"b", b"k", value, **more), reply))
+    return cluster.call(lambda reply: cluster.nodes[node].put(make_write(b"b", b"k", value, **more), reply))
 
 
 def read_values(cluster: SmallCluster, node: int) -> Any:

@@ -29,11 +29,12 @@ from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 from quorate.values.consensus.read_leases import GRANT_MS
-from quorate.values.requests import PutRequest
+from quorate.values.requests import PutRequest, WriteRequest
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from quorate_testing.sim.base.founding import new_metadata, settings_of, with_defaults
 from quorate_testing.sim.base.probes import NO_PROBES
 from tests.support.clusters.small_machine import DictEngine, Ports, World
+from tests.support.protocols.writes import make_write
 
 _wire = msgspec.msgpack.Encoder()
 _unwire = msgspec.msgpack.Decoder(CODEC.union)
@@ -510,10 +511,10 @@ class SmallCluster:
     def put(
         self, node: int, key: bytes, value: bytes = b"", context: Context | None = None, **more: Any
     ) -> PutResult | Failure:
-        request = PutRequest(more.pop("bucket", b"b"), key, value, context=context, **more)
+        request = make_write(more.pop("bucket", b"b"), key, value, context=context, **more)
         return self._call(lambda reply: self.nodes[node].put(request, reply))
 
-    def coordinate(self, node: int, request: PutRequest, reply: Callable[[Any], None], remaining_ms: int) -> None:
+    def coordinate(self, node: int, request: WriteRequest, reply: Callable[[Any], None], remaining_ms: int) -> None:
         """Start a put as if a peer had forwarded it to `node`, or as a client's if `remaining_ms` is 0."""
         limit = Limit(self.nodes[node].ports.clock, PEER if remaining_ms else CLIENT, remaining_ms)
         limit.may_extend = may_outlast_limit(request)

@@ -9,7 +9,8 @@ from hiredis import ReplyError
 
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.values.intent_types import Pending
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import step_of
+from quorate.values.requests import WriteRequest
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 
@@ -47,8 +48,8 @@ class TransactionCluster(MembershipCluster):
         self.use_intents(node)
         put, kept = self.nodes[node].put, list[Callable[[], None]]()
 
-        def keep(request: PutRequest, reply: Any) -> None:
-            if type(request.step) is action:
+        def keep(request: WriteRequest, reply: Any) -> None:
+            if type(step_of(request)) is action:
                 kept.append(lambda: put(request, reply))
             else:
                 put(request, reply)
@@ -66,7 +67,7 @@ class TransactionCluster(MembershipCluster):
         self.run_here(node)
         self.nodes[node].transactions()._one_round.one_round_put = AsyncMock(return_value=None)
 
-    def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:
+    def send_steps_by(self, node: int, put: Callable[[WriteRequest, Any], None]) -> None:
         """Send the steps of the node's transactions through `put`. A compiled coordinator cannot be patched
         directly."""
         committer: Any = self.nodes[node].transactions()

@@ -11,9 +11,9 @@ from quorate.interface.backups.merged_records import merged_records
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import Admin, RestoredRecord
 from quorate.storage.envelope import unpack
-from quorate.values.requests import PutRequest
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import SmallCluster
+from tests.support.protocols.writes import make_write
 
 
 def admin_document(result: Any) -> dict[str, Any]:
@@ -30,7 +30,7 @@ def run_load_step(cluster: MembershipCluster, name: Any, staged: int = 0, bucket
 
 
 def write(cluster: MembershipCluster, bucket: bytes, key: bytes, value: bytes, node: int = 1, **more: Any) -> Any:
-    return cluster.call(partial(cluster.nodes[node].put, PutRequest(bucket, key, value, **more)))
+    return cluster.call(partial(cluster.nodes[node].put, make_write(bucket, key, value, **more)))
 
 
 def list_bucket_sizes(cluster: MembershipCluster, limit: int = 1_000, bucket: bytes = b"") -> list[tuple[bytes, int]]:

@@ -7,7 +7,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import SORTED_SET, encode_score
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.paged_cluster import client
 
@@ -17,7 +17,7 @@ MEMBER_COUNT = 600
 def increment_scores(cluster: MembershipCluster, node: int, numbers: range, amount: int) -> None:
     """Run ZINCRBY as a forwarded request, so that `node` coordinates it."""
     changes = tuple([Change(ADD, SORTED_SET + b"m%d" % number, encode_score(amount)) for number in numbers])
-    request = PutRequest(b"b", b"k", changes=changes)
+    request = ChangeElements(b"b", b"k", changes)
     assert isinstance(cluster.call(lambda reply: cluster.coordinate(node, request, reply, 1_000)), PutResult)
 
 

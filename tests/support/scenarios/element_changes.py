@@ -7,7 +7,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.values.elements.changes import ADD, ASSIGN, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, HASH, SET, values
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.small_cluster import SmallCluster
 
 TIMEOUT_MS = 1_000
@@ -15,7 +15,7 @@ TIMEOUT_MS = 1_000
 
 def change_elements(cluster: SmallCluster, node: int, *changes: Change, key: bytes = b"k", **more: Any) -> Any:
     """Send the changes as a forwarded request, so that `node` coordinates the write if it is a replica."""
-    request = PutRequest(b"b", key, changes=changes, **more)
+    request = ChangeElements(b"b", key, changes, **more)
     remaining_ms = TIMEOUT_MS if node in cluster.preference_list(key)[0] else 0
     result = cluster.call(lambda reply: cluster.coordinate(node, request, reply, remaining_ms))
     return list(result.outcomes) if isinstance(result, PutResult) else result
@@ -71,7 +71,7 @@ def increment_through(cluster: SmallCluster, *nodes: int) -> list[Any]:
     """Send one INCR through each of these nodes, concurrently."""
     results: list[Any] = []
     for node in nodes:
-        cluster.nodes[node].put(PutRequest(b"b", b"k", changes=(increment(),)), results.append)
+        cluster.nodes[node].put(ChangeElements(b"b", b"k", (increment(),)), results.append)
     cluster.world.run(1_500)
     assert len(results) == len(nodes)
     return [result if isinstance(result, Failure) else result.outcomes[0] for result in results]

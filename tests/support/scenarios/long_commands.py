@@ -9,7 +9,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.values.pages.page_set import PageSet
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import ClusterClient
 
@@ -48,7 +48,7 @@ def while_running(cluster: SmallCluster, redis: ClusterClient, *words: Any) -> I
         cluster.world.run(1)
 
 
-def put_at_coordinator(cluster: SmallCluster, node: int, request: PutRequest) -> PutResult | Failure:
+def put_at_coordinator(cluster: SmallCluster, node: int, request: DataWrite) -> PutResult | Failure:
     """Send the put as a forwarded request, so that this replica coordinates it."""
     return cluster.call(lambda reply: cluster.coordinate(node, request, reply, 2_000))
 

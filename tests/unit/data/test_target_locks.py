@@ -6,7 +6,8 @@ import pytest
 
 from quorate.api.resp.server import RespServer
 from quorate.values.elements.changes import REMOVE_SEEN
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import WriteRequest
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.protocols.resp_session import Session
 
@@ -22,8 +23,8 @@ def reply_when_interrupted(cluster: RedisCluster, command: str, before: int, mea
     """Run `command`, and return its reply. Before its write with the action `before`, run the commands `meanwhile`."""
     node, held = cluster.nodes[1], []
 
-    def put(request: PutRequest, reply: Any, gave_up=None) -> None:
-        if any(change.action == before for change in request.changes):
+    def put(request: WriteRequest, reply: Any, gave_up=None) -> None:
+        if any(change.action == before for change in changes_of(request)):
             held.append((request, reply))
         else:
             node.put(request, reply)

@@ -20,7 +20,7 @@ LIMITED_BY_THE_FRAME = [
     "Record.siblings",
     "Record.elements",
     "Context.clock",
-    "PutRequest.read_clock",
+    "FlatWrite.read_clock",
     "Intent.version",
     "Commit.keys",
     "OldStep.keys",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from quorate.interface.store import ExpiryRequest
 from quorate.values.elements import changes
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.project.source_tree import ROOT, TESTING_PACKAGE, source_files
 
 
@@ -20,13 +20,13 @@ def test_modules_import_only_from_lower_layers() -> None:
 def test_protocol_front_ends_leave_all_writes_to_the_data_layer() -> None:
     """What a command writes is decided in `data/`, so that it is the same for every protocol."""
     # Each banned name must exist. After a rename, its ban would match nothing.
-    assert hasattr(changes, "DELETE") and "changes" in PutRequest.__struct_fields__
+    assert hasattr(changes, "DELETE") and "changes" in ChangeElements.__struct_fields__
     for file in source_files("src/quorate/api"):
         for node in ast.walk(file.tree()):
             name = getattr(node, "name" if isinstance(node, ast.alias) else "attr", None)
             assert name not in (changes.Change.__name__, "DELETE"), file.path
             called = ast.unparse(node.func).rpartition(".")[2] if isinstance(node, ast.Call) else None
-            assert called != ExpiryRequest.__name__, file.path
+            assert called not in (ExpiryRequest.__name__, ChangeElements.__name__), file.path
             assert not (isinstance(node, ast.keyword) and node.arg == "changes"), file.path
 
 

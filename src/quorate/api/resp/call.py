@@ -35,7 +35,7 @@ from quorate.data.types.streams.undelivered import Deliveries
 from quorate.data.workspaces import publications
 from quorate.data.workspaces.publications import Message
 from quorate.dynamo.requests import PutResult
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite
 
 
 class Call(Session):
@@ -205,7 +205,7 @@ def handler_of(run: DataCommand, retries: bool = False) -> Handler:
     return handler
 
 
-def with_publication(connection: RespConnection, request: PutRequest) -> PutRequest:
+def with_publication[W: DataWrite](connection: RespConnection, request: W) -> W:
     """Let the leader of a fast-path write publish its keyspace events, if it has a leader."""
     publication = publications.for_write(connection.store, request, connection.number, events.BY_TYPE)
     return replace(request, publication=publication) if publication else request
@@ -217,7 +217,7 @@ async def await_own_messages(call: Call) -> None:
     await steps.Wait[None](lambda resume: call.server.store.notifications.when_delivered(0, partial(resume, None)))
 
 
-def announce_put(pending: PendingReply, request: PutRequest, result: PutResult | Failure) -> None:
+def announce_put(pending: PendingReply, request: DataWrite, result: PutResult | Failure) -> None:
     """Publish the keyspace events of a fast-path write, which has no session to do so."""
     connection = cast(RespConnection, pending.connection)
     notifications = connection.server.store.notifications

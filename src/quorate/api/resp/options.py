@@ -75,7 +75,7 @@ def parse_time_limit(text: bytes) -> TimeLimit:
 
 
 def _decode_retry_age_ms(attempt: int) -> int | None:
-    """Convert the attempt number in TIMEOUT to a value for `PutRequest.age_ms`. Returns None if the request is not a
+    """Convert the attempt number in TIMEOUT to a value for `WriteEnvelope.age_ms`. Returns None if the request is not a
     retry. Numbers above `ATTEMPT_FIRST` encode the time since the first attempt."""
     if attempt < ATTEMPT_FIRST:
         return AGE_UNKNOWN if attempt > 1 else None

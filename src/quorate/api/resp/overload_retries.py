@@ -20,7 +20,7 @@ from quorate.data.session import Operation, Session, send_write
 from quorate.data.session_settings import DEFAULTS, Options
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite
 
 
 async def back_off(
@@ -75,7 +75,7 @@ class PendingRead(PendingReply):
 class PendingWrite(PendingReply):
     """The pending reply of a command that is one put."""
 
-    request: PutRequest
+    request: DataWrite
 
     def on_first_attempt(self, result: PutResult | Failure) -> None:
         if isinstance(result, PutResult) or self.request.timeout_ms:

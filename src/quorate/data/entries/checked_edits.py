@@ -53,7 +53,7 @@ from quorate.values.elements.elements import (
     value_of,
 )
 from quorate.values.expiry import fields
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from quorate.values.versions.contexts import own_expiry_of
 
 
@@ -134,7 +134,7 @@ async def _write_whole_key(
 async def _put_if_unchanged(
     session: Session, key: Key, name: bytes, read: VersionVector, changes: tuple[Change, ...]
 ) -> bool:
-    request = PutRequest(*key, changes=(only_if_unchanged(name, read), *changes))
+    request = ChangeElements(*key, (only_if_unchanged(name, read), *changes))
     return await _try_conditional_write(session.put(request))
 
 
@@ -275,7 +275,7 @@ async def change_element(session: Session, key: Key, at: int, seen: bytes, value
         if not found or found[0].value != seen:
             return False
         change = Change(REMOVE, found[0].name) if value is None else Change(ASSIGN, found[0].name, value)
-        await inside.put(PutRequest(*key, changes=(change,)))
+        await inside.put(ChangeElements(*key, (change,)))
         return True
 
     return await atomically(session, [key], body)

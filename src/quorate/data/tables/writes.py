@@ -43,7 +43,7 @@ from quorate.data.transactions.uncontended import commit_if_uncontended
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context
 from quorate.values.elements.changes import IF_UNCHANGED
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite, PutRequest
 from quorate.values.transactions.protocol import CommitRequest, CommitResult
 
 PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
@@ -104,7 +104,7 @@ class RepeatGuard(Protocol):
         """True if the writes must not be applied, usually because an earlier attempt has applied them. `found` is the
         value of `key`."""
 
-    def record(self, results: Sequence[Written], now_ms: int) -> PutRequest:
+    def record(self, results: Sequence[Written], now_ms: int) -> DataWrite:
         """The put that records that the writes were applied. It is part of the same transaction."""
 
 
@@ -314,7 +314,7 @@ class _Transaction:
         session.adjust(resolve_ms=limits.RESOLVE_MS)
         outcome: list[Written] | TransactionCancelled = []
 
-        async def plan(found: list[GetResult]) -> list[PutRequest] | None:
+        async def plan(found: list[GetResult]) -> list[DataWrite] | None:
             nonlocal outcome
             now_ms = session.now_ms()
             if not self._are_tables_current(session) or (guard and guard.prevents_writes(found[1], now_ms)):
@@ -343,7 +343,7 @@ class _Transaction:
             raise
         return outcome
 
-    def _puts_for(self, written: Written, found_head: GetResult, now_ms: int) -> list[PutRequest] | None:
+    def _puts_for(self, written: Written, found_head: GetResult, now_ms: int) -> list[DataWrite] | None:
         """The puts of a single write and its stream record. None if the record needs a workspace."""
         if written.old == written.new:
             return []

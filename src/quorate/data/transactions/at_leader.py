@@ -21,7 +21,7 @@ from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.interface.store import KeyStore
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.pages.page_set import PageSet
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite
 from quorate.values.transactions.protocol import LeaderKeys
 
 
@@ -98,8 +98,8 @@ class LeaderWorkspace(Workspace):
         del self.after_commit[effects_before:]
         return failure
 
-    def apply(self, request: GetRequest | PutRequest) -> Any:
-        if type(request) is PutRequest:
+    def apply(self, request: GetRequest | DataWrite) -> Any:
+        if type(request) is not GetRequest:
             return self._keys.put(request)
         return self._keys.get((request.bucket, request.key))
 
@@ -115,7 +115,7 @@ class LeaderWorkspace(Workspace):
     def open_value(self, key: Key) -> OpenValue | None:
         return self._keys.open_value(key)
 
-    def preparing(self, request: PutRequest) -> Iterator[object]:
+    def preparing(self, request: ChangeElements) -> Iterator[object]:
         return iter(())
 
     def savepoint(self) -> _Savepoint:

@@ -26,7 +26,7 @@ from quorate.data.workspaces.workspace import Workspace
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite
 from quorate.values.step_types import LockedWrite
 from quorate.values.transactions.protocol import CommitRequest, CommitResult, primary_of
 
@@ -199,7 +199,7 @@ class Attempts:
         current at one moment between the two reads."""
         return len(seen) < 2 or await self.confirm(seen)
 
-    async def commit(self, workspace: Workspace, writes: list[PutRequest]) -> PutResult | CommitResult:
+    async def commit(self, workspace: Workspace, writes: list[DataWrite]) -> PutResult | CommitResult:
         """Commit the workspace's `writes`, on condition that every key it has used is still as it was read. If the
         result is not `done`, nothing was written."""
         if workspace.is_requeue:
@@ -223,7 +223,7 @@ class Attempts:
             author.on_committed(what)
 
     async def commit_writes(
-        self, writes: list[PutRequest], reads: dict[Key, Context], publication: bytes = b""
+        self, writes: list[DataWrite], reads: dict[Key, Context], publication: bytes = b""
     ) -> PutResult | CommitResult:
         """Commit conditional `writes`. `reads` has the versions of all keys that were used, and is consumed."""
         try:
@@ -241,22 +241,21 @@ class Attempts:
                 raise Failed(BECAME_ALWAYS_WRITABLE) from failed
             raise
 
-    async def _write_one(self, request: PutRequest) -> PutResult:
+    async def _write_one(self, request: DataWrite) -> PutResult:
         """Commit a transaction that has used one key, as one conditional write."""
         key, session = (request.bucket, request.key), self._session
         # The store does not check a transaction's step against quotas again.
-        if key in self._locked_keys or self._database.store.quotas.full:
-            request = replace(request, step=LockedWrite(ticket=self._ticket))
+        step = LockedWrite(self._ticket) if key in self._locked_keys or self._database.store.quotas.full else None
         if session.settings.resolve_ms:
             request, close = self._transactions.label(request)
-            result = await self._await_commit_outcome(session.put(request), request, close)
+            result = await self._await_commit_outcome(session.put(request, step), request, close)
         else:
-            result = await session.put(request)
+            result = await session.put(request, step)
         self._locked_keys.pop(key, None)
         return result
 
     async def write_all(
-        self, writes: Sequence[PutRequest], reads: Mapping[Key, Context], publication: bytes = b""
+        self, writes: Sequence[DataWrite], reads: Mapping[Key, Context], publication: bytes = b""
     ) -> CommitResult:
         """Commit a transaction that has used several keys (`values.transactions.protocol`)."""
         if self._session.gave_up():
@@ -294,7 +293,7 @@ class Attempts:
         return result if isinstance(result, CommitResult) else CommitResult(result.done)
 
     async def _await_commit_outcome[T: PutResult | CommitResult](
-        self, commit: Operation[T], labelled: PutRequest, close: Callable[[], None]
+        self, commit: Operation[T], labelled: DataWrite, close: Callable[[], None]
     ) -> T | PutResult:
         """Await `commit`. If its outcome is unknown, ask the replicas for its stored reply, for up to `resolve_ms`."""
         session, clock = self._session, self._database.clock

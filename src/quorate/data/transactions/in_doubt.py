@@ -15,7 +15,7 @@ from quorate.data.database import Database
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Session
 from quorate.dynamo.requests import PutResult
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteEnvelope
 
 _INQUIRY_DELAY_MS: Final = 100
 _INQUIRY_DELAY_MS_MAX: Final = 1_000
@@ -25,7 +25,7 @@ class InDoubtCommit:
     """A commit whose outcome is unknown. Replicas keep its stored reply, if any, until `close` is called."""
 
     def __init__(
-        self, database: Database, labelled: PutRequest, sent_ms: float, close: Callable[[], None], failure: Failure
+        self, database: Database, labelled: WriteEnvelope, sent_ms: float, close: Callable[[], None], failure: Failure
     ) -> None:
         self._database = database
         self._request = labelled
@@ -41,8 +41,8 @@ class InDoubtCommit:
         session.adjust(announces=False)  # An inquiry looks like a delete, but changes nothing.
         while is_wanted():
             await session.pause(min(max(self._age_ms() / 4, _INQUIRY_DELAY_MS), _INQUIRY_DELAY_MS_MAX))
-            self._request = transactions.inquiry(self._request)
-            result = await outcome_of(session, session.put(self._request))
+            self._request = inquiry = transactions.inquiry(self._request)
+            result = await outcome_of(session, session.put(inquiry))
             if isinstance(result, PutResult):
                 return (
                     result

@@ -20,8 +20,8 @@ from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of, stop_if_abandoned
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
-from quorate.values.elements.changes import DELETE
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import value_bytes_of
+from quorate.values.requests import DataWrite, PutRequest
 from quorate.values.versions.shared_times import COUNTS_AS_READ, origin_of, shared_time_in
 
 _READ_MS_MAX: Final = 3 * REQUEST_TIMEOUT_DEFAULT_MS
@@ -37,7 +37,7 @@ _Version = tuple[Context, bool]
 """What a read has found, and whether the key existed."""
 
 
-async def overwrite(session: Session, writes: Sequence[PutRequest]) -> list[bool]:
+async def overwrite(session: Session, writes: Sequence[DataWrite]) -> list[bool]:
     """Run unconditional puts or `DELETE`s of distinct keys. Returns whether each key existed before."""
     keys = [(write.bucket, write.key) for write in writes]
     for bucket in dict(keys):
@@ -49,12 +49,14 @@ async def overwrite(session: Session, writes: Sequence[PutRequest]) -> list[bool
     async def put(place: int) -> bool:
         write = writes[place]
         context, existed = versions[place]
-        session.hold(-len(write.value))  # The put accounts for the value's memory from here on.
+        session.hold(-value_bytes_of(write))  # The put accounts for the value's memory from here on.
         if context.time >= shared_time:
             # The key has a timestamp from a wrong clock. A multi-put would yield to that, so use an ordinary write.
             return (await session.put(write)).outcomes == (1,)
-        write = replace(write, changes=(), delete=write.changes == DELETE, shared_time=shared_time)
-        result = await session.put(replace(write, read_clock=context.clock) if write.delete else write)
+        if type(write) is not PutRequest:
+            write = PutRequest(write.bucket, write.key, delete=True)
+        read_clock = context.clock if write.delete else None
+        result = await session.put(replace(write, shared_time=shared_time, read_clock=read_clock))
         # Racing deletes may all have read the key. Only the coordinator can tell which of them has removed it.
         return existed if result.outcomes in ((), (COUNTS_AS_READ,)) else result.outcomes == (1,)
 

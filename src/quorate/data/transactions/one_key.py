@@ -18,16 +18,14 @@ from quorate.data.keys import SCRIPTS_NEED, Key, needs_no_conflicts
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import CommitGroup, Transaction
 from quorate.data.workspaces.one_key import KeyWorkspace
-from quorate.dynamo.requests import GetResult, PutResult
-from quorate.values.elements.changes import REQUIRE_TYPE, Change
-from quorate.values.elements.elements import COUNTER
-from quorate.values.key_transactions import KEY_HOLD_MS_MAX, CommitNeed, KeyTransactionStep, state_of
+from quorate.dynamo.requests import GetResult
+from quorate.values.key_transactions import KEY_HOLD_MS_MAX, CommitNeed, state_of
 from quorate.values.plain.results import get_result
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import CommitHeld, FetchAndHold
 
 _HOLD_MS_MIN: Final = 50
 _ABSENT: Final = get_result(None, 0, 0)
-_NO_CHANGES: Final = (Change(REQUIRE_TYPE, COUNTER),)
 _UNANSWERED_TEXT: Final = "the key's coordinator did not answer, and nothing was written; try again"
 
 
@@ -73,7 +71,7 @@ class _KeyTransaction(CommitGroup):
             if not workspace.has_written():
                 self._attempts.publish_effects(workspace)
                 return outcomes
-        return await self._update(KeyTransactionStep(int(self._database.random() * 2**53), _HOLD_MS_MIN))
+        return await self._update(FetchAndHold(*key, int(self._database.random() * 2**53), _HOLD_MS_MIN))
 
     async def _try_overwrite(self) -> list[object] | None:
         workspace, outcomes = await self._run_on(_ABSENT)
@@ -84,25 +82,36 @@ class _KeyTransaction(CommitGroup):
         self._attempts.publish_effects(workspace)
         return outcomes
 
-    async def _update(self, step: KeyTransactionStep) -> list[object]:
-        fetch = PutRequest(*self._keys[0], changes=_NO_CHANGES)
-        found = (await self._send(fetch, step)).before
+    async def _update(self, fetch: FetchAndHold) -> list[object]:
+        found = await _await_read(self._session.fetch_and_hold(fetch))
+        hold_ms = fetch.hold_ms
         while True:
-            assert found is not None, "the coordinator refuses with the key's value"
             try:
                 self._attempts.begin()
                 workspace, outcomes = await self._run_on(found)
             except Exception:
-                self._end_hold(fetch, step)
+                self._end_hold(fetch)
                 raise
             # A run that has outlasted its hold needs a longer one.
-            hold_ms = min(2 * max(step.hold_ms, int(self._last_run_ms)), KEY_HOLD_MS_MAX)
-            step = KeyTransactionStep(step.token, hold_ms, state_of(found), workspace.need(), workspace.needs_replica)
-            self._needs_replicas = step.needs_replica or step.need is not CommitNeed.QUORUM
-            result = await self._send(workspace.writes()[0], step)
+            hold_ms = min(2 * max(hold_ms, int(self._last_run_ms)), KEY_HOLD_MS_MAX)
+            commit = CommitHeld(
+                fetch.bucket,
+                fetch.key,
+                changes_of(workspace.writes()[0]),
+                token=fetch.token,
+                hold_ms=hold_ms,
+                read=state_of(found),
+                need=workspace.need(),
+                needs_replica=workspace.needs_replica,
+            )
+            self._needs_replicas = commit.needs_replica or commit.need is not CommitNeed.QUORUM
+            sent = self._session.put(commit)
+            # The first change is only a guard.
+            result = await (sent if len(commit.changes) > 1 else _await_read(sent))
             if result.done:
                 self._attempts.publish_effects(workspace)
                 return outcomes
+            assert result.before is not None, "the coordinator refuses with the key's value"
             found = result.before
             await self._attempts.back_off_after_lost_race()
 
@@ -119,18 +128,20 @@ class _KeyTransaction(CommitGroup):
                 return workspace, outcomes
             await self._supply_missing_inputs(workspace)
 
-    async def _send(self, request: PutRequest, step: KeyTransactionStep) -> PutResult:
-        try:
-            return await self._session.put(replace(request, batch=step))
-        except Failed as error:
-            if error.failure.kind != "unknown" or len(request.changes) > 1:
-                raise
-            raise Failed(replace(error.failure, kind="unavailable", message=_UNANSWERED_TEXT, code=None)) from None
-
-    def _end_hold(self, fetch: PutRequest, step: KeyTransactionStep) -> None:
+    def _end_hold(self, fetch: FetchAndHold) -> None:
         """Let the key's other writes go on. A second fetch takes over the hold, and keeps it for no time."""
-        self._session.store.put(replace(fetch, batch=KeyTransactionStep(step.token, 0)), lambda _: None)
+        self._database.store.put(replace(fetch, hold_ms=0), lambda _: None)
 
     def _may_succeed_alone(self, failure: Failure) -> bool:
         lacks_replicas = failure.kind == "unavailable" and self._needs_replicas
         return lacks_replicas or super()._may_succeed_alone(failure)
+
+
+async def _await_read[T](request: Operation[T]) -> T:
+    """Await a request that changes nothing, and so cannot have an unknown outcome."""
+    try:
+        return await request
+    except Failed as error:
+        if error.failure.kind != "unknown":
+            raise
+        raise Failed(replace(error.failure, kind="unavailable", message=_UNANSWERED_TEXT, code=None)) from None

@@ -20,7 +20,8 @@ from quorate.metadata.size_limits import ALL_DATABASES
 from quorate.values.elements.changes import ASSIGN_EXPIRING, adds_data
 from quorate.values.elements.elements import STREAM, STREAM_ENTRY
 from quorate.values.key_summary import summary_of
-from quorate.values.requests import PutRequest, may_grow
+from quorate.values.request_parts import changes_of, may_grow
+from quorate.values.requests import DataWrite
 
 POP_ALLOWANCE_BYTES: Final = 1_024
 """How much a transaction may add if it also shrinks a collection or deletes a key. A worker that takes a job writes a
@@ -53,7 +54,7 @@ async def wait_for_room(session: Session, keys: Sequence[Key], ignored: Containe
     require_room(store, one_per_bucket, ignored)
 
 
-async def admit_transaction(session: Session, workspace: Workspace, writes: Sequence[PutRequest]) -> None:
+async def admit_transaction(session: Session, workspace: Workspace, writes: Sequence[DataWrite]) -> None:
     """Raise `CallerError` or `Failed` unless the `writes` of `workspace` fit each limit."""
     growth: Counter[bytes] = Counter()
     growing: dict[bytes, Key] = {}
@@ -79,12 +80,12 @@ async def admit_transaction(session: Session, workspace: Workspace, writes: Sequ
     await wait_for_room(session, list(growing.values()), ignored)
 
 
-def _only_consumes_stream(write: PutRequest, before: GetResult) -> bool:
-    added = {change.name[:2] for change in write.changes if adds_data(change)}
+def _only_consumes_stream(write: DataWrite, before: GetResult) -> bool:
+    added = {change.name[:2] for change in changes_of(write) if adds_data(change)}
     return before.found and {name[:1] for name in added} == {STREAM} and STREAM_ENTRY not in added
 
 
-def _only_sets_ttls(write: PutRequest, added_bytes: int) -> bool:
+def _only_sets_ttls(write: DataWrite, added_bytes: int) -> bool:
     """True if a hash has grown by no more than the TTLs of its fields (`values.expiry.fields`)."""
-    sizes = [len(one.name) + _FIELD_TTL_BYTES for one in write.changes if one.action == ASSIGN_EXPIRING]
+    sizes = [len(one.name) + _FIELD_TTL_BYTES for one in changes_of(write) if one.action == ASSIGN_EXPIRING]
     return bool(sizes) and added_bytes <= sum(sizes)

@@ -26,7 +26,8 @@ from quorate.data.workspaces.workspace import Preparation, RerunState, Workspace
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.users import ADMIN_ACCOUNT
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import DataWrite
 from quorate.values.transactions.protocol import CommitResult
 
 _READS_PER_STEP: Final = 256
@@ -111,7 +112,7 @@ def read_modify_write[**P, T](
     return decorated
 
 
-_RunResult = tuple[Workspace, list[Any], list[PutRequest]]
+_RunResult = tuple[Workspace, list[Any], list[DataWrite]]
 """The result of one run: the workspace, the outcome of each body, and the writes to commit."""
 
 
@@ -240,10 +241,10 @@ class CommitGroup:
             attempts.is_firm = attempts.is_firm or self._is_long(writes)
             await attempts.back_off_after_lost_race()
 
-    def _is_long(self, writes: list[PutRequest]) -> bool:
+    def _is_long(self, writes: list[DataWrite]) -> bool:
         """True if an attempt takes so long, or writes so much, that other clients' writes would keep breaking its
         locks."""
-        size = len(self._keys) + sum([len(write.changes) for write in writes])
+        size = len(self._keys) + sum([len(changes_of(write)) for write in writes])
         return bool(writes) and (self._last_run_ms > limits.INTENT_PATIENCE_MS or size > limits.ATOMIC_COMMAND_KEYS_MAX)
 
     async def _run_checked(self, reads: dict[Key, GetResult]) -> _RunResult | None:

@@ -20,9 +20,9 @@ from quorate.data.transactions.attempts import Attempts
 from quorate.dynamo.requests import GetResult
 from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.elements.changes import IF_UNCHANGED
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite
 
-Plan = Callable[[list[GetResult]], Operation[list[PutRequest] | None]]
+Plan = Callable[[list[GetResult]], Operation[list[DataWrite] | None]]
 """Takes the values of the keys, which may be outdated. Returns the puts to commit, or None to give up."""
 
 

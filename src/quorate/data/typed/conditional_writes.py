@@ -23,7 +23,7 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.metadata.table_names import refuse_reply_key
 from quorate.values.elements.changes import ASSIGN, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite, PutRequest
 
 
 class Condition(NamedTuple):
@@ -53,7 +53,7 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
         refuse_reply_key(*key)
     for write in writes:
         session.database.check_value(write.value)
-    puts = [
+    puts: list[DataWrite] = [
         await run_in_steps(session, as_typed_put(one, session.now_ms(), True)) if is_typed(one.content_type) else one
         for one in writes
     ]
@@ -69,9 +69,9 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
     return await atomically(session, keys, body) if keys else []
 
 
-async def _with_ttl_of_key(inside: Session, put: PutRequest) -> PutRequest:
+async def _with_ttl_of_key(inside: Session, put: DataWrite) -> DataWrite:
     expiry_ms = (await inside.get((put.bucket, put.key))).own_expiry_ms
-    if not put.changes:
+    if type(put) is PutRequest:
         return with_expiry(put, expiry_ms, inside.now_ms())
     if expiry_ms == BUCKET or len(put.changes) == 1:  # An empty collection deletes the key.
         return put

@@ -18,6 +18,7 @@ from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import generic, strings
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT
+from quorate.values.requests import DataWrite, PutRequest
 
 _MAGIC: Final = b"QUORATE1"
 _CHECKSUM_BYTES: Final = 8
@@ -64,10 +65,11 @@ async def restore(session: Session, key: Key, content_type: str, value: bytes, e
         if overwrite:
             await generic.delete(session, [key])
         return overwrite or not (await generic.read_target(session, key)).found
-    request = string_put(key, value, content_type, min(expiry_ms, now_ms + TTL_MS_MAX), now_ms)
+    put = string_put(key, value, content_type, min(expiry_ms, now_ms + TTL_MS_MAX), now_ms)
+    request: DataWrite = put
     if is_typed(content_type):
         request = await slices.run_in_steps(
-            session, as_typed_put(request, now_ms, is_consensus_key or not session.store.serves)
+            session, as_typed_put(put, now_ms, is_consensus_key or not session.store.serves)
         )
         if len(request.changes) == 1:
             raise CallerError(_INVALID_PAYLOAD_ERROR)  # An empty collection cannot come from DUMP.
@@ -75,5 +77,7 @@ async def restore(session: Session, key: Key, content_type: str, value: bytes, e
         session.database.check_value(value)
     if overwrite or is_consensus_key:
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
+    if type(request) is not PutRequest:
+        request = replace(request, changes=request.changes[1:])
     there = await generic.read_target(session, key)
-    return not there.found and await generic.create(session, replace(request, changes=request.changes[1:]))
+    return not there.found and await generic.create(session, request)

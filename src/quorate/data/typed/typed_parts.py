@@ -34,7 +34,7 @@ from quorate.values.elements.changes import CONTINUED, NOT_CONTINUED_ERROR, Chan
 from quorate.values.elements.elements import EXPIRY, LIST, STREAM
 from quorate.values.pages import layout
 from quorate.values.plain.operations import OUTCOME_FORGOTTEN
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 
 _PART_MEMBERS_MAX: Final = 4_096
 _PART_BYTES: Final = MIB
@@ -137,7 +137,7 @@ def _time_of_first_part(session: Session, first: Context, found: GetResult) -> i
     return first.time
 
 
-async def _write_part(session: Session, whole: PutRequest, changes: tuple[Change, ...], is_retry: bool) -> bool:
+async def _write_part(session: Session, whole: ChangeElements, changes: tuple[Change, ...], is_retry: bool) -> bool:
     """Write `changes`, the first of which is an `only_if_continued` guard. Returns True if the coordinator was able to
     check that guard."""
     try:
@@ -165,7 +165,7 @@ async def _read_and_check_size(session: Session, key: Key, kind: bytes, members_
     return result
 
 
-async def _was_added(session: Session, whole: PutRequest, changes: list[Change]) -> bool:
+async def _was_added(session: Session, whole: ChangeElements, changes: list[Change]) -> bool:
     """True if an earlier attempt has added this part's members. Raises `Failed` if too few are present to be sure."""
     key, kind = (whole.bucket, whole.key), whole.changes[0].name
     members = await slices.collect_in_steps(session, (one.name[1:] for one in changes if one.name != HEAD))

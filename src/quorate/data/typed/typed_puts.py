@@ -32,7 +32,7 @@ from quorate.storage.element_types import ElementValue
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.elements.elements import value_of
 from quorate.values.plain.operations import AGE_ASSUMED, OUTCOME_FORGOTTEN, age_of
-from quorate.values.requests import FIRST_ATTEMPT, PutRequest
+from quorate.values.requests import FIRST_ATTEMPT, ChangeElements, PutRequest, WriteEnvelope
 
 _EXPIRY_SLACK_MS: Final = 5_000
 """Tolerance for comparing expiries. A TTL is rounded to seconds, and counts from the arrival of its attempt."""
@@ -79,7 +79,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
 
 
 async def may_repeat_element_write(
-    session: Session, retry: PutRequest, name: bytes, wanted: list[ElementValue]
+    session: Session, retry: WriteEnvelope, name: bytes, wanted: list[ElementValue]
 ) -> bool:
     """True if `retry`, which leaves the element `name` with the `wanted` value or with none, undoes no later write."""
     key = (retry.bucket, retry.key)
@@ -94,7 +94,9 @@ async def may_repeat_element_write(
     return _is_untouched(session, retry, found, session.is_consensus_key(key))
 
 
-async def _convert_to_changes(session: Session, request: PutRequest, now_ms: int, is_consensus_key: bool) -> PutRequest:
+async def _convert_to_changes(
+    session: Session, request: PutRequest, now_ms: int, is_consensus_key: bool
+) -> ChangeElements:
     return await slices.run_in_steps(session, as_typed_put(request, now_ms, is_consensus_key))
 
 
@@ -108,7 +110,7 @@ def _may_undo_writes(request: PutRequest) -> bool:
     return bucket_name(request.bucket) == request.bucket
 
 
-async def _read_before_retry(session: Session, request: PutRequest) -> GetResult:
+async def _read_before_retry(session: Session, request: WriteEnvelope) -> GetResult:
     properties = session.store.bucket_properties(request.bucket)
     try:
         return await session.get((request.bucket, request.key), max(properties.r_before_write, majority(properties.n)))
@@ -116,7 +118,7 @@ async def _read_before_retry(session: Session, request: PutRequest) -> GetResult
         raise Failed(error.failure.after("an earlier attempt may have been done, and the key cannot be read")) from None
 
 
-def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_consensus_key: bool) -> bool:
+def _is_untouched(session: Session, request: WriteEnvelope, found: GetResult, is_consensus_key: bool) -> bool:
     """True if nothing has written the key since the first attempt. Raises `Failed` if that cannot be checked, because
     another region is unreachable."""
     bounds = session.database.store.history_bounds(request.bucket, request.key)
@@ -130,7 +132,7 @@ def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_co
     return written_ms + bounds.skew_ms < session.now_ms() - age_of(request)
 
 
-async def _has_grown_from(session: Session, request: PutRequest, found: GetResult, write: PutRequest) -> bool:
+async def _has_grown_from(session: Session, request: PutRequest, found: GetResult, write: ChangeElements) -> bool:
     """True if `write` is large, and the key shows that an earlier attempt stored its members and that other members
     were added afterwards."""
     if found.collection is None or (len(write.changes) <= _LARGE_MEMBERS and len(request.value) < _LARGE_BYTES):
@@ -179,7 +181,7 @@ def _start_of_ttl(session: Session, request: PutRequest, found: GetResult) -> in
     return began_ms if -_EXPIRY_SLACK_MS <= now_ms - began_ms <= age_of(request) + _EXPIRY_SLACK_MS else None
 
 
-async def _has_exact_members(session: Session, found: GetResult, write: PutRequest) -> bool:
+async def _has_exact_members(session: Session, found: GetResult, write: ChangeElements) -> bool:
     """True if the key has exactly the members that `write` assigns."""
     if found.collection is None:
         return not found.found and len(write.changes) == 1
@@ -195,7 +197,7 @@ async def _has_exact_members(session: Session, found: GetResult, write: PutReque
     return await _assigned_members(session, stored) == await _assigned_members(session, write)
 
 
-async def _assigned_members(session: Session, write: PutRequest) -> dict[bytes, object]:
+async def _assigned_members(session: Session, write: ChangeElements) -> dict[bytes, object]:
     """Return the members that `write` assigns, with their values."""
     kind, members = write.changes[0].name, dict[bytes, object]()
     await slices.convert_slices(

@@ -42,7 +42,7 @@ from quorate.values.elements.elements import (
 )
 from quorate.values.elements.media_types import MEDIA_TYPES
 from quorate.values.expiry import fields
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 
 _KIND_BY_MEDIA_TYPE: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
 _MEMBERS_PER_STEP: Final = 2_048
@@ -122,7 +122,7 @@ def is_within_size_limit(value: bytes, value_bytes_max: int) -> bool:
         return False
 
 
-def as_typed_put(request: PutRequest, now_ms: int, uses_consensus: bool) -> Divided[PutRequest]:
+def as_typed_put(request: PutRequest, now_ms: int, uses_consensus: bool) -> Divided[ChangeElements]:
     """Convert the typed value in `request` to a put that replaces the whole key. Raises `CallerError`.
 
     `uses_consensus` is true for a `conflicts=none` bucket, which lists and streams need.
@@ -158,14 +158,14 @@ def as_typed_put(request: PutRequest, now_ms: int, uses_consensus: bool) -> Divi
             yield
     if request.ttl_ms >= 0 and len(changes) > 1:
         changes.append(Change(ASSIGN, EXPIRY, request.expiry_ms or expiry_after(request.ttl_ms, now_ms)))
-    return PutRequest(
+    return ChangeElements(
         request.bucket,
         request.key,
+        tuple(changes),
         context=request.context if request.condition else None,
         w=request.w,
         timeout_ms=request.timeout_ms,
         strict=request.strict,
-        changes=tuple(changes),
         condition=request.condition,
     )
 

@@ -7,7 +7,7 @@ from quorate.data.ttls import BUCKET
 from quorate.data.types import elements
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 
 def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> Operation[int | bytes]:
@@ -15,6 +15,6 @@ def add(session: Session, key: Key, amount: float, expiry_ms: int = BUCKET) -> O
     return elements.add(session, key, COUNTER, amount, expiry_ms=expiry_ms)
 
 
-def addition(key: Key, amount: int) -> PutRequest:
+def addition(key: Key, amount: int) -> ChangeElements:
     """Build the request that `add` sends, for callers without a session. Its only outcome is the sum."""
-    return PutRequest(*key, changes=(Change(ADD, COUNTER, amount),))
+    return ChangeElements(*key, (Change(ADD, COUNTER, amount),))

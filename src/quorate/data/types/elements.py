@@ -34,7 +34,7 @@ from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members, Pa
 from quorate.values.elements.changes import ADD, ADDED, ALWAYS, ASSIGN, DELETE, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, LIST, STREAM, value_of, values
 from quorate.values.pages import layout
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 WRONG_TYPE: Final = Failure("wrong type", "Operation against a key holding the wrong kind of value")
 TOO_LARGE: Final = f"these collections hold more than {COMMAND_BYTES_MAX} bytes; use fewer keys"
@@ -361,7 +361,7 @@ async def replace(session: Session, key: Key, kind: bytes, members: list[Member]
         changes = (*DELETE, *[Change(ASSIGN, kind + member, value) for member, value in members])
         _check_size(changes)
     ttl_change = (Change(ASSIGN, EXPIRY, expiry_ms),) if count and expiry_ms != BUCKET else ()
-    await session.put(PutRequest(*key, changes=changes + ttl_change))
+    await session.put(ChangeElements(*key, changes + ttl_change))
     return count
 
 
@@ -382,10 +382,10 @@ async def _send_changes(session: Session, key: Key, changes: Sequence[Change], e
     return outcomes if expiry_ms == BUCKET else outcomes[:-1]
 
 
-def _put_of(key: Key, changes: Sequence[Change], expiry_ms: int) -> PutRequest:
+def _put_of(key: Key, changes: Sequence[Change], expiry_ms: int) -> ChangeElements:
     _check_size(changes)
     with_ttl = tuple(changes) if expiry_ms == BUCKET else (*changes, Change(ASSIGN, EXPIRY, expiry_ms))
-    return PutRequest(key[0], key[1], changes=with_ttl)
+    return ChangeElements(key[0], key[1], with_ttl)
 
 
 def _check_size(changes: Sequence[Change]) -> None:

@@ -11,7 +11,7 @@ from quorate.data.workspaces.operations import done, then
 from quorate.interface.store import ExpiryRequest
 from quorate.values.elements.changes import ALWAYS, ASSIGN, Change
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 
 async def get(session: Session, key: Key) -> int | None:
@@ -31,7 +31,7 @@ def expire_at(session: Session, key: Key, expiry_ms: int, conditions: int = ALWA
         return then(generic.delete(session, [key]), bool)
     expiry_ms = max(1, min(expiry_ms, now_ms + TTL_MS_MAX))
     if session.at_leader and not conditions:
-        request = PutRequest(key[0], key[1], changes=(Change(ASSIGN, EXPIRY, expiry_ms),))
+        request = ChangeElements(key[0], key[1], (Change(ASSIGN, EXPIRY, expiry_ms),))
         return done(put_at_leader(session, request).done)
     return change(session, key, expiry_ms, conditions)
 

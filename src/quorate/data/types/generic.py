@@ -25,7 +25,7 @@ from quorate.values.elements.elements import EXPIRY, HASH, LIST, STREAM, TYPE_NA
 from quorate.values.expiry.fields import assignments
 from quorate.values.pages.adoption import Builder
 from quorate.values.pages.layout import roots_of
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite, PutRequest
 
 _DELETE_ATTEMPTS_MAX: Final = 100
 _DELETE_RETRY_MS: Final = 50
@@ -54,21 +54,21 @@ def count_existing(session: Session, keys: Sequence[Key]) -> Operation[int]:
 def delete(session: Session, keys: Sequence[Key]) -> Operation[int]:
     """Delete keys, and return how many of them existed."""
     if len(keys) == 1:
-        return then(session.put(PutRequest(*keys[0], changes=DELETE)), lambda result: result.outcomes.count(1))
+        return then(session.put(ChangeElements(*keys[0], DELETE)), lambda result: result.outcomes.count(1))
     return _delete_several(session, keys)
 
 
 async def _delete_several(session: Session, keys: Sequence[Key]) -> int:
-    deletes: dict[Key, PutRequest] = {}
+    deletes: dict[Key, DataWrite] = {}
 
     def add(part: list[Key]) -> None:
-        deletes.update({key: PutRequest(*key, changes=DELETE) for key in part})
+        deletes.update({key: ChangeElements(*key, DELETE) for key in part})
 
     await slices.convert_slices(session, list(keys), add)
     return await many_keys.write_all(session, list(deletes.values()))
 
 
-async def delete_with_retries(session: Session, request: PutRequest) -> bool:
+async def delete_with_retries(session: Session, request: DataWrite) -> bool:
     """Send one delete of a command that deletes very many keys. Such a command can overload the node, so retry if that
     happens. For a request with the changes `DELETE`, returns whether the key existed."""
     attempts_left = _DELETE_ATTEMPTS_MAX
@@ -131,10 +131,10 @@ async def _adopt_copied_tree(
     expiry_ms = expiry_in_target(session, source, found, target)
     ttl_change = () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
     if there is None or session.is_consensus_key(target):
-        request = PutRequest(*target, changes=copied.adoption().changes() + ttl_change)
+        request = ChangeElements(*target, copied.adoption().changes() + ttl_change)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     try:
-        await session.put(PutRequest(*target, changes=copied.adoption(there.context.clock).changes() + ttl_change))
+        await session.put(ChangeElements(*target, copied.adoption(there.context.clock).changes() + ttl_change))
     except Failed as error:
         if error.failure.code is not Code.KEY_CHANGED or not (await read_target(session, target)).found:
             raise
@@ -187,18 +187,18 @@ async def _copy_found(
     return not there.found and await create(session, copy_request(session, source, found, target, there.context))
 
 
-async def create(session: Session, request: PutRequest) -> bool:
+async def create(session: Session, request: DataWrite) -> bool:
     """Create a key in an always-writable bucket, after a read has found it absent. Returns False if another client has
     created it since.
 
     `request` either assigns a collection's members, or comes from `string_put` with the context of that read.
     """
-    if request.changes:
+    if type(request) is not PutRequest:
         request = replace(request, changes=(ONLY_IF_ABSENT, *request.changes))
     else:
         ttl_change = () if request.ttl_ms == BUCKET else (Change(ASSIGN, EXPIRY, request.expiry_ms),)
         changes = new_string(request.value, request.content_type) + ttl_change
-        request = PutRequest(request.bucket, request.key, changes=changes)
+        request = ChangeElements(request.bucket, request.key, changes)
     try:
         await session.put(request)
     except Failed as error:
@@ -227,7 +227,7 @@ async def _rename(
         return overwrite
     is_copied = await _copy_found(session, source, found, target, overwrite, copied)
     if is_copied:
-        await session.put(PutRequest(*source, changes=DELETE))
+        await session.put(ChangeElements(*source, DELETE))
     return is_copied
 
 
@@ -244,7 +244,7 @@ def expiry_in_target(session: Session, source: Key, found: GetResult, target: Ke
 
 def copy_request(
     session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None
-) -> PutRequest:
+) -> DataWrite:
     """Build the put that copies `found` to the target. It replaces the target's whole value or, if the context `seen`
     is given, only the versions that it covers."""
     expiry_ms = expiry_in_target(session, source, found, target)
@@ -257,7 +257,7 @@ def copy_request(
         changes.insert(0, Change(CLEAR, changes[0].name))
     if expiry_ms != BUCKET:
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
-    return PutRequest(*target, changes=tuple(changes))
+    return ChangeElements(*target, tuple(changes))
 
 
 def _is_permanent_by_default(session: Session, key: Key, found: GetResult) -> bool:

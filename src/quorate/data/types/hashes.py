@@ -15,7 +15,7 @@ from quorate.storage.element_types import Elements
 from quorate.values.elements.changes import ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import HASH, value_of, values
 from quorate.values.expiry import fields as ttls
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 
 class Field(NamedTuple):
@@ -83,13 +83,13 @@ def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes]]) ->
     return then(elements.assign(session, key, HASH, fields), elements.count_added)
 
 
-def make_assign_request(key: Key, field: bytes, value: bytes) -> PutRequest | None:
+def make_assign_request(key: Key, field: bytes, value: bytes) -> ChangeElements | None:
     """Build the request that `assign` sends for one field, for callers without a session. Returns None if it is too
     large."""
     name = HASH + field
     if len(field) > SHORT_NAME_BYTES_MAX or len(name) + len(value) > ELEMENTS_BYTES_MAX:
         return None
-    return PutRequest(*key, changes=(Change(ASSIGN, name, value),))
+    return ChangeElements(*key, (Change(ASSIGN, name, value),))
 
 
 async def assign_if_absent(session: Session, key: Key, field: bytes, value: bytes) -> bool:

@@ -43,7 +43,7 @@ from quorate.values.elements.changes import (
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import needs_lease
 from quorate.values.pages.adoption import Adoption
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 _ATTEMPTS_MIN: Final = 3
 """Make this many attempts even if they exceed the time limit."""
@@ -146,7 +146,7 @@ async def _try_store(
         adoption = await built_trees.build_from_members(session, builder, key, kind, members, found)
         await target_locks.acquire(session, key)  # Renew the lock, which may have expired while the tree was built.
         try:
-            await session.put(PutRequest(*key, changes=adoption.changes()))
+            await session.put(ChangeElements(*key, adoption.changes()))
         except Failed as error:
             if error.failure.code in (Code.KEY_CHANGED, Code.LOCK_EXPIRED):
                 builder.discard(session.store.pages(*key).key, adoption)
@@ -158,7 +158,7 @@ async def _try_store(
         return await _write_edit(session, key, kind, found, edit)
     # The conditional delete always fails if the key hides a value of another type. So if it was refused before, delete
     # unconditionally.
-    await session.put(PutRequest(*key, changes=DELETE if was_refused else Adoption(seen=found.context.clock).changes()))
+    await session.put(ChangeElements(*key, DELETE if was_refused else Adoption(seen=found.context.clock).changes()))
     return 0
 
 

@@ -28,7 +28,7 @@ from quorate.dynamo.versions.record import Element, Elements
 from quorate.values.collections.members import Members
 from quorate.values.elements.changes import ASSIGN, REMOVE, Change
 from quorate.values.elements.elements import LIST, LIST_MIDDLE, values
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 LISTS_ERROR_PREFIX: Final = "lists need"
 
@@ -297,7 +297,7 @@ def _element_at(members: Members, index: int) -> Elements:
 
 
 def _write_changes(session: Session, key: Key, changes: list[Change]) -> Operation[object]:
-    return session.put(PutRequest(key[0], key[1], changes=tuple(changes))) if changes else done(None)
+    return session.put(ChangeElements(key[0], key[1], tuple(changes))) if changes else done(None)
 
 
 def _resolve_index_range(size: int, first: int, last: int) -> range:

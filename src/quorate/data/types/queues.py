@@ -30,7 +30,7 @@ from quorate.storage.element_types import Element, Elements
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import EXPIRY, LIST, SET, SORTED_SET, encode_score, value_of
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 _REQUEUE_RETRY_MS: Final = 200
 _RESTORED_PER_STEP: Final = 32
@@ -93,7 +93,7 @@ class Popped(NamedTuple):
             (Change(ASSIGN, SORTED_SET + one, encode_score(score), IF_ABSENT) for score, one in entries),
             [] if expiry_ms == BUCKET else [Change(ASSIGN, EXPIRY, expiry_ms)],
         )
-        request = PutRequest(*self.key, changes=tuple(await slices.collect_in_steps(session, members)))
+        request = ChangeElements(*self.key, tuple(await slices.collect_in_steps(session, members)))
         if not is_consensus_key:
             # If the key is absent, give the write at least the current time. With an earlier timestamp, the requeued
             # members could revive the key's previous, expired contents.

@@ -33,7 +33,8 @@ from quorate.values.elements.changes import (
     string_with_type,
 )
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import ChangeElements, DataWrite, PutRequest
 
 Outcome = Literal["restored", "deleted", "written_since", "missing"]
 
@@ -45,7 +46,7 @@ async def delete_key(session: Session, key: Key, written: int | None) -> Outcome
         return "deleted"
     if written not in (None, present.context.time):
         return "written_since"
-    request = PutRequest(*key, changes=DELETE) if present.collection else PutRequest(*key, delete=True)
+    request = ChangeElements(*key, DELETE) if present.collection else PutRequest(*key, delete=True)
     return "deleted" if await _write(session, request, None if written is None else present) else "written_since"
 
 
@@ -84,7 +85,7 @@ async def restore_key(session: Session, source: Key, key: Key, written: int | No
     return "restored"
 
 
-async def _first_write(session: Session, source: Key, old: GetResult, key: Key, seen: GetResult | None) -> PutRequest:
+async def _first_write(session: Session, source: Key, old: GetResult, key: Key, seen: GetResult | None) -> DataWrite:
     """Build the write that replaces `key` with the collection in `old`, or with its oldest sibling."""
     builder = builder_to_copy(session, old)
     if builder is None or old.collection is None:
@@ -94,16 +95,16 @@ async def _first_write(session: Session, source: Key, old: GetResult, key: Key, 
     await copied.update(session, builder, old.collection)
     changes = copied.adoption(None if seen is None or session.is_consensus_key(key) else seen.context.clock).changes()
     expiry_ms = expiry_in_target(session, source, old, key)
-    return PutRequest(*key, changes=changes if expiry_ms == BUCKET else (*changes, Change(ASSIGN, EXPIRY, expiry_ms)))
+    return ChangeElements(*key, changes if expiry_ms == BUCKET else (*changes, Change(ASSIGN, EXPIRY, expiry_ms)))
 
 
-async def _write(session: Session, request: PutRequest, seen: GetResult | None) -> Context | None:
+async def _write(session: Session, request: DataWrite, seen: GetResult | None) -> Context | None:
     """Send `request`, and return the new context, or None if the key has changed since the read `seen`."""
     if seen is not None and session.is_consensus_key((request.bucket, request.key)):
         request = replace(request, context=seen.context, condition=IF_UNCHANGED)
-    elif seen is not None and not adopts_tree(request.changes):  # An adoption has its own condition.
+    elif seen is not None and not adopts_tree(changes_of(request)):  # An adoption has its own condition.
         changes = clear_if_unchanged(seen.context.clock) + _new_value_in(request)
-        request = PutRequest(request.bucket, request.key, changes=changes)
+        request = ChangeElements(request.bucket, request.key, changes)
     try:
         result = await session.put(request)
     except Failed as error:
@@ -113,9 +114,9 @@ async def _write(session: Session, request: PutRequest, seen: GetResult | None) 
     return result.context if result.done else None
 
 
-def _new_value_in(request: PutRequest) -> tuple[Change, ...]:
+def _new_value_in(request: DataWrite) -> tuple[Change, ...]:
     """The changes that give a cleared key the value and TTL that `request` writes."""
-    if request.changes or request.delete:
-        return request.changes[1:]
+    if type(request) is not PutRequest or request.delete:
+        return changes_of(request)[1:]
     ttl_change = () if request.ttl_ms == BUCKET else (Change(ASSIGN, EXPIRY, request.expiry_ms),)
     return string_with_type(request.value, request.content_type), *ttl_change

@@ -38,7 +38,7 @@ from quorate.values.elements.changes import (
     patch,
 )
 from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from quorate.values.versions.conflicts import must_be_merged, siblings_error
 
 _GETDEL_ATTEMPTS_MAX: Final = 10
@@ -145,7 +145,7 @@ async def exchange(
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
     for left in reversed(range(_GETDEL_ATTEMPTS_MAX)):
         try:
-            result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
+            result = await session.put(ChangeElements(*key, tuple(changes), condition=condition))
             break
         except Failed as error:
             if error.failure.code is not Code.TAKEN_BY_ANOTHER or not left or not session.connected:
@@ -177,7 +177,7 @@ async def put_with_options(session: Session, key: Key, value: bytes, options: Se
     if options.keep_ttl and session.coordinates_edits(key):
         require(session.account, Need.READ, key[0])
         changes = (*(() if options.get else DELETE), Change(EXCHANGE, b"", value), KEEP_EXPIRY_CHANGE)
-        old = (await session.put(PutRequest(*key, changes=changes))).outcomes[-2]
+        old = (await session.put(ChangeElements(*key, changes))).outcomes[-2]
         assert old is None or isinstance(old, bytes)
         return old if options.get else True
     if options.test is not None or (options.keep_ttl and options.condition != IF_ABSENT):
@@ -239,7 +239,7 @@ async def _patch_at_coordinator(session: Session, key: Key, offset: int, part: b
     require(session.account, Need.READ, key[0])
     session.database.check_value(part)
     changes = patch(offset, part, session.database.value_bytes_max)
-    size = (await session.put(PutRequest(*key, changes=changes))).outcomes[0]
+    size = (await session.put(ChangeElements(*key, changes))).outcomes[0]
     assert isinstance(size, int)
     return size
 

@@ -23,7 +23,7 @@ from quorate.values.expiry.fields import assignments
 from quorate.values.pages.layout import ELEMENT_BYTES, size_of
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import get_result
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite
 
 _READ_PER_STEP: Final = 2_048
 """How many members or changes are processed between two pauses."""
@@ -31,7 +31,7 @@ _READ_PER_STEP: Final = 2_048
 
 def put_for_draft(
     key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet], may_adopt: bool = False
-) -> Divided[PutRequest | None]:
+) -> Divided[DataWrite | None]:
     """Return the put that changes `found` into the draft, or None if there is nothing to write.
 
     `may_adopt` allows the put to install a prebuilt tree of pages, which only the put that decides the transaction may
@@ -39,26 +39,26 @@ def put_for_draft(
     """
     after = get_result(draft.full_record(), 0, now_ms)
     if not after.found:
-        return PutRequest(*key, changes=DELETE) if found.found else None
+        return ChangeElements(*key, DELETE) if found.found else None
     expiry_ms, done = draft.expiry_ms, draft.changes[: draft.changed][::-1]
     if len(done) > CHANGES_PER_STEP_MAX:
         yield
         if (yield from _are_independent_changes(done)):  # Send them unchanged, which needs no lookups.
-            return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiry_changes(expiry_ms)))
+            return ChangeElements(*key, (*(DELETE if draft.replaced else ()), *done, *_expiry_changes(expiry_ms)))
         yield
     if not draft.replaced:
         changes = yield from _net_changes(done, _open_members(found, pages), _open_members(after, pages))
         if changes is not None:
-            return PutRequest(*key, changes=(*changes, *_expiry_changes(expiry_ms)))
+            return ChangeElements(*key, (*changes, *_expiry_changes(expiry_ms)))
         if expiry_ms == BUCKET:
             expiry_ms = found.own_expiry_ms
     if after.collection is None:
         string = after.siblings[-1]
         return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
     if may_adopt and draft.replaced and len(done) == 1 and done[0].action == ADOPT:
-        return PutRequest(*key, changes=(*DELETE, *done, *_expiry_changes(expiry_ms)))
+        return ChangeElements(*key, (*DELETE, *done, *_expiry_changes(expiry_ms)))
     assigned = yield from _assign_all_members(_open_members(after, pages))
-    return PutRequest(*key, changes=(*DELETE, *assigned, *_expiry_changes(expiry_ms)))
+    return ChangeElements(*key, (*DELETE, *assigned, *_expiry_changes(expiry_ms)))
 
 
 def _assign_all_members(members: Members) -> Divided[list[Change]]:

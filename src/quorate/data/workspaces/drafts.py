@@ -17,7 +17,8 @@ from quorate.values.pages.layout import join_elements
 from quorate.values.pages.long_edits import build_tree_in_steps
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import get_result, record_of
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import DataWrite, PutRequest
 from quorate.values.versions.contexts import context_of
 
 
@@ -91,11 +92,11 @@ def moved_into_pages(draft: Draft, pages: PageSet, fanout: int) -> Divided[Draft
     return draft.with_record(Record(record.clock, record.siblings, elements), None)
 
 
-def apply_to_open_form(value: ConsensusValue, request: PutRequest) -> PutResult | None:
+def apply_to_open_form(value: ConsensusValue, request: DataWrite) -> PutResult | None:
     """Apply the usual changes to a key without pages, or return None. `ConsensusValue` does not open such a key,
     because an open value ignores the limits on its size. A workspace has checked them."""
-    changes = request.changes
-    if value.fanout or not changes or changes[0].name == EXPIRY or request.condition or request.operation:
+    changes = changes_of(request)
+    if value.fanout or not changes or changes[0].name == EXPIRY or request.condition:
         return None
     outcomes: list[Outcome] = []
     opened = value.opened()
@@ -108,12 +109,12 @@ def apply_to_open_form(value: ConsensusValue, request: PutRequest) -> PutResult 
 
 
 def next_draft(
-    before: Draft, request: PutRequest, record: Record | None, element_list: ElementList | None, now_ms: int
+    before: Draft, request: DataWrite, record: Record | None, element_list: ElementList | None, now_ms: int
 ) -> Draft:
     """Return the draft that follows `before` after `request` has changed the key to `record`."""
     if record is None or not has_live_value(record, now_ms):
         return Draft(record, True, True, BUCKET)
-    if not request.changes:
+    if type(request) is PutRequest:
         return Draft(record, True, True, request.expiry_ms or expiry_after(request.ttl_ms, now_ms))
     draft = before.with_record(record, element_list)
     draft.written = True

@@ -11,20 +11,24 @@ from typing import Final
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.dynamo.versions.record import Element, Elements, Record
-from quorate.values.elements.changes import CLEAR, EXCHANGE, Change
+from quorate.values.elements.changes import CLEAR, EXCHANGE, Change, Changes
 from quorate.values.elements.elements import EXPIRY, elements_of, value_elements
 from quorate.values.expiry.fields import without_expired_fields
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite, PutRequest
 
 ELEMENTS_MIN: Final = 32
 """A collection with fewer elements is cheaper to copy than to edit in place."""
 _ELEMENT_OVERHEAD_BYTES: Final = 40
 
 
-def edited_names(request: PutRequest) -> frozenset[bytes] | None:
+def edited_names(request: DataWrite) -> frozenset[bytes] | None:
     """Return the names of the elements that a put changes, or None if the put may also change or return other
     elements."""
-    if request.condition or not request.changes or any(one.action in (CLEAR, EXCHANGE) for one in request.changes):
+    if (
+        type(request) is PutRequest
+        or request.condition
+        or any(one.action in (CLEAR, EXCHANGE) for one in request.changes)
+    ):
         return None
     return frozenset([change.name for change in request.changes if change.name != EXPIRY])
 
@@ -51,9 +55,9 @@ class ElementList:
     def edits(self) -> int:
         return len(self._replaced_elements)
 
-    def can_edit(self, request: PutRequest, names: Set[bytes]) -> bool:
+    def can_edit(self, changes: Changes, names: Set[bytes]) -> bool:
         """False if the put could empty the collection or exceed a limit, and so must run on the whole record."""
-        fits = self._has_room(len(names), _size_of(request.changes))
+        fits = self._has_room(len(names), _size_of(changes))
         return fits and any(element.name not in names for element in self.elements)
 
     def has_room_for(self, words: list[bytes]) -> bool:

@@ -45,7 +45,8 @@ from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.key_transactions import CommitNeed
 from quorate.values.leased_writes import may_read_and_reset
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import ChangeElements, DataWrite, PutRequest
 from quorate.values.versions.conflicts import must_be_merged, siblings_error
 
 _FOLDED_PER_STEP: Final = 2_048
@@ -66,7 +67,7 @@ class KeyWorkspace(Workspace):
         self._found = reads[self._key]
         self._need = CommitNeed.QUORUM
         self.needs_replica = False
-        """True once a command has done what fallbacks alone cannot (`KeyTransactionStep.needs_replica`)."""
+        """True once a command has done what fallbacks alone cannot (`CommitHeld.needs_replica`)."""
         self._has_used_read = False
         """True once a command's result may depend on the value that was read."""
         self.replacement: tuple[Change, ...] = ()
@@ -77,7 +78,7 @@ class KeyWorkspace(Workspace):
     def need(self) -> CommitNeed:
         return CommitNeed.FIRST_REGION if self.has_run_script else self._need
 
-    def as_overwrite(self) -> PutRequest | None:
+    def as_overwrite(self) -> DataWrite | None:
         """Return an ordinary put with the batch's effect, if no reply depends on what the key held. Otherwise None."""
         if self._has_used_read or not self.replacement or self.need() is not CommitNeed.QUORUM:
             return None
@@ -86,20 +87,20 @@ class KeyWorkspace(Workspace):
         if after.collection is not None:
             return None
         if not after.siblings:
-            return PutRequest(bucket, name, changes=DELETE)
+            return ChangeElements(bucket, name, DELETE)
         string = after.siblings[-1]
         return string_put(self._key, string.value, string.content_type, after.own_expiry_ms, self._now_ms)
 
     def savepoint(self) -> AbstractContextManager[None]:
         return _Savepoint(self, super().savepoint())
 
-    def preparing(self, request: PutRequest) -> Iterator[object]:
+    def preparing(self, request: ChangeElements) -> Iterator[object]:
         needs_replica = self.needs_replica
         yield from super().preparing(request)
         self.needs_replica = needs_replica  # No reply depends on that read.
 
-    def apply(self, request: GetRequest | PutRequest) -> Any:
-        if not self.replacement and (type(request) is not PutRequest or request.changes or request.condition):
+    def apply(self, request: GetRequest | DataWrite) -> Any:
+        if not self.replacement and (type(request) is not PutRequest or request.condition):
             self._has_used_read = True
         result = super().apply(request)
         if type(result) is GetResult and not result.found:
@@ -111,8 +112,8 @@ class KeyWorkspace(Workspace):
             return replace(result, siblings=[replace(one, expiry_ms=expiry_ms) for one in siblings])
         return result
 
-    def _apply_put(self, before: Draft, request: PutRequest) -> Any:
-        returns_string = bool(request.changes) and request.changes[0].action == EXCHANGE
+    def _apply_put(self, before: Draft, request: DataWrite) -> Any:
+        returns_string = type(request) is not PutRequest and request.changes[0].action == EXCHANGE
         if returns_string and not self.replacement and must_be_merged(self._found.siblings):
             raise siblings_error()  # The copy follows the rules of `conflicts=none`, which has no such check.
         result = super()._apply_put(before, request)
@@ -125,14 +126,14 @@ class KeyWorkspace(Workspace):
             if self.replacement:  # An expired string of this batch has replaced the old value.
                 self.needs_replica = True
             self._replace(DELETE)  # The key's TTL has ended with its last member.
-        if not request.changes:
+        if type(request) is PutRequest:
             self._record_whole_value(request)
-        for place, change in enumerate(request.changes):
+        for place, change in enumerate(changes_of(request)):
             self._record_change(change, result.outcomes[place])
         return result
 
-    def _needs_replica_alone(self, request: PutRequest, result: PutResult) -> bool:
-        changes = request.changes
+    def _needs_replica_alone(self, request: DataWrite, result: PutResult) -> bool:
+        changes = changes_of(request)
         if changes and may_read_and_reset(changes):
             return not result.done or result.outcomes[0] is None
         if not is_removal(request):
@@ -198,7 +199,7 @@ class KeyWorkspace(Workspace):
     def _raise_need(self, need: CommitNeed) -> None:
         self._need = max(self._need, need)
 
-    def _build_puts(self) -> Divided[list[PutRequest]]:
+    def _build_puts(self) -> Divided[list[DataWrite]]:
         """Return the commit. Its first change is a guard, so that it takes the key's lease."""
         found = self._found
         members, expiry_ms = yield from _fold(self.edits)
@@ -215,7 +216,7 @@ class KeyWorkspace(Workspace):
             guard = Change(REQUIRE_TYPE, found.collection.elements[0].name[:1])
         else:
             guard = Change(REQUIRE_TYPE, members[0].name[:1] if members else COUNTER)
-        return [PutRequest(self._key[0], self._key[1], changes=(guard, *replacement, *members, *ending))]
+        return [ChangeElements(self._key[0], self._key[1], (guard, *replacement, *members, *ending))]
 
 
 class _Savepoint:

@@ -19,7 +19,7 @@ from quorate.data.session_settings import Settings
 from quorate.dynamo.requests import PutResult
 from quorate.interface.notifications.protocol import SUBSCRIBES, Event
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeyStore
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite
 from quorate.values.transactions.protocol import Publication
 
 _EFFECTS_MAX: Final = 4_096
@@ -86,7 +86,7 @@ def for_commit(store: KeyStore, effects: Sequence[Effect]) -> bytes:
     return encoded if len(encoded) <= ONE_ROUND_WRITES_BYTES_MAX else b""
 
 
-def for_write(store: KeyStore, request: PutRequest | ExpiryRequest, client: int, declared: events.Events) -> bytes:
+def for_write(store: KeyStore, request: DataWrite | ExpiryRequest, client: int, declared: events.Events) -> bytes:
     """Return the publication to send with a single write, or b"" if this node announces the write itself."""
     if not store.notifications.interest & SUBSCRIBES:
         return b""
@@ -108,7 +108,7 @@ def items_of(publication: Publication, now_ms: int) -> list[Message | KeyEvents]
 
 
 def _events_of_put(
-    wanted: _PutEvents, request: PutRequest, result: PutResult, is_key_gone: bool, now_ms: int
+    wanted: _PutEvents, request: DataWrite, result: PutResult, is_key_gone: bool, now_ms: int
 ) -> list[KeyEvents]:
     key = (bucket_name(request.bucket), request.key)
     before = result.before

@@ -18,7 +18,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, check_bucket_name, check_key
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.jobs import Get, Put, partition_of
+from quorate.dynamo.quorum.jobs import AnyPut, Get, Put, partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, REPORT, RESTART, RepeatPolicy
 from quorate.dynamo.requests import PlainPutRequest
@@ -39,7 +39,7 @@ class ForwardOperation:
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ForwardReply,)
 
-    def __init__(self, parts: Parts, job: Get | Put, candidates: list[int], policy: RepeatPolicy) -> None:
+    def __init__(self, parts: Parts, job: Get | AnyPut, candidates: list[int], policy: RepeatPolicy) -> None:
         """Prepare to try `candidates` in order."""
         self.parts = parts
         self.job = job

@@ -1,9 +1,11 @@
 """A *job* is a client's request with its key's partition and replicas. The coordinator passes it from step to step."""
 
+from typing import Generic, TypeVar
+
 from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.limits import SLOTS
-from quorate.dynamo.requests import GetReply, GetRequest, PlainPutRequest, PutReply
+from quorate.dynamo.requests import GetReply, GetRequest, PutEnvelope, PutReply
 from quorate.dynamo.ring.view import BucketView
 
 
@@ -41,14 +43,22 @@ class Get(Job):
         self.r = request.r or bucket.r
 
 
-class Put(Job):
-    """A client's put, with its key's replicas and its reply callback. `w` nodes must acknowledge it."""
+R_co = TypeVar("R_co", bound=PutEnvelope, covariant=True)
+"""Declared covariant, because a job's request is only ever replaced by one of the same kind."""
+
+
+class Put(Job, Generic[R_co]):  # noqa: UP046 (the new syntax cannot declare variance)
+    """A client's write, with its key's replicas and its reply callback. `w` nodes must acknowledge it."""
 
     __slots__ = ("reply", "request", "size_bytes", "w")
 
-    def __init__(self, bucket: BucketView, request: PlainPutRequest, reply: PutReply, limit: Limit) -> None:
+    def __init__(self, bucket: BucketView, request: R_co, reply: PutReply, limit: Limit, size_bytes: int = 0) -> None:
         super().__init__(bucket, request.bucket, request.key, limit)
         self.request = request
         self.reply = reply
         self.w = request.w or bucket.w
-        self.size_bytes = len(request.value)
+        self.size_bytes = size_bytes
+        """The size of the data that it writes."""
+
+
+type AnyPut = Put[PutEnvelope]

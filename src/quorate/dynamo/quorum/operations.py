@@ -6,7 +6,7 @@ from typing import Any, Final
 from quorate.base.admission.limit import Limit
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.get_operation import GetOperation, live_result
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
@@ -43,7 +43,7 @@ class Operations:
         return GetOperation(self.parts, self.restart_get, bucket, placement, key, r, timeout_ms, outcomes)
 
     def new_put(
-        self, put: Put, record: NewRecord, plan: PutPlan, result: PutResult, outcomes: RequestOutcomes | None
+        self, put: AnyPut, record: NewRecord, plan: PutPlan, result: PutResult, outcomes: RequestOutcomes | None
     ) -> PutOperation:
         return PutOperation(self.parts, record, plan, put.w, put.timeout_ms, result, put.reply, outcomes)
 

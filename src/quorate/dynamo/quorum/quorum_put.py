@@ -10,7 +10,7 @@ from typing import Final
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Code, CodedError, Failure, error_code
 from quorate.base.limits import RECORD_BYTES_MAX
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_batches import BatchedPut, PutBatches
 from quorate.dynamo.quorum.put_operation import NewRecord
@@ -22,7 +22,7 @@ from quorate.dynamo.versions.record import Record, encode_record
 from quorate.net.messages import NO_PREVIOUS
 
 
-class QuorumPut:
+class QuorumPut[P: AnyPut]:
     """Chooses the nodes for each put, and sends them its record."""
 
     def __init__(self, operations: Operations) -> None:
@@ -49,7 +49,7 @@ class QuorumPut:
         record, marker = storage.hints.held(placement.write_replicas, key, plan.own_replica)
         return PreviousRecord(record, marker, NO_PREVIOUS)
 
-    def replicate(self, put: Put, plan: PutPlan, found: PreviousRecord, made: PreparedPut, flags: int) -> None:
+    def replicate(self, put: P, plan: PutPlan, found: PreviousRecord, made: PreparedPut, flags: int) -> None:
         """Store the new record and send it to the replicas. Under load it joins a batch; otherwise it is sent alone."""
         commits = self.parts.storage.commits
         if self._batches.takes(put, plan, made.body) and (not commits.holds(put.key) or self._keeps_order(put)):
@@ -62,7 +62,7 @@ class QuorumPut:
         if self._keeps_order(put):
             self._batches.close()
 
-    def _keeps_order(self, put: Put) -> bool:
+    def _keeps_order(self, put: P) -> bool:
         """True for one of several puts that must reach the replicas in the order in which they are stored."""
         return False
 

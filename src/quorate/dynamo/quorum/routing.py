@@ -15,7 +15,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.jobs import Get, Job, Put
+from quorate.dynamo.quorum.jobs import AnyPut, Get, Job
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.ring.view import BucketView, Placement
@@ -30,7 +30,7 @@ LEFT: Final = "this node has left the cluster, and cannot reach any replica; use
 """The error of a node that has left the cluster, and cannot forward a request."""
 
 
-class Routing:
+class Routing[P: AnyPut]:
     """Refuses a request, forwards it, or accepts it as a replica or a fallback. A subclass defines `coordinate_put`."""
 
     def __init__(self, operations: Operations) -> None:
@@ -93,7 +93,7 @@ class Routing:
 
     # --- Puts ---
 
-    def put(self, put: Put) -> None:
+    def put(self, put: P) -> None:
         """Write a new version to w nodes. This node coordinates if it is a replica, and otherwise forwards the put."""
         refusal = self.refusal("w", put.w, put.bucket.n_max)
         limit = self.ports.options.value_bytes_max
@@ -111,11 +111,11 @@ class Routing:
         else:
             self._forward_put(put)
 
-    def coordinate_put(self, put: Put) -> None:
+    def coordinate_put(self, put: P) -> None:
         """Carry out a put that this node has accepted, and reply to it."""
         raise NotImplementedError
 
-    def _admit(self, put: Put, refusal: Failure | None) -> bool:
+    def _admit(self, put: P, refusal: Failure | None) -> bool:
         """Set the time limit of `put`, or reply with `refusal` if there is one. Returns True if the put proceeds."""
         if refusal is not None:
             self.refuse(put, refusal)
@@ -123,38 +123,42 @@ class Routing:
         put.timeout_ms = put.limit.start(self.time_limit_ms(put.request.timeout_ms, put.size_bytes))
         return True
 
-    def _count_write(self, put: Put) -> None:
+    def _count_write(self, put: P) -> None:
         """Add the put to the statistics of traffic by partition and key."""
         request = put.request
         self.load.traffic.note_write(put.partition, request.bucket, request.key, put.size_bytes, False)
 
-    def refuse(self, put: Put, failure: Failure) -> None:
+    def refuse(self, put: P, failure: Failure) -> None:
         put.reply(self.load.count_failed_put(failure))
 
-    def _is_good_coordinator(self, put: Put) -> bool:
+    def _is_good_coordinator(self, put: P) -> bool:
         """True if this node is a replica of the key, and is not still bootstrapping data that the put needs."""
         bootstrap = self.parts.bootstrap
         if put.partition not in bootstrap.partitions:
             return put.placement.coordinates
-        needs_stored_versions = put.request.context is None and not put.is_routed
+        needs_stored_versions = not (put.is_routed or self._has_context(put))
         return put.placement.coordinates and not needs_stored_versions and put.partition not in bootstrap.held_back
 
-    def _is_read_only_for(self, put: Put) -> bool:
+    def _has_context(self, put: P) -> bool:
+        """True if the put names the versions that it replaces."""
+        raise NotImplementedError
+
+    def _is_read_only_for(self, put: P) -> bool:
         return bool(self.parts.read_only_mode.no_growth_reason)
 
-    def _forward_put(self, put: Put) -> None:
+    def _forward_put(self, put: P) -> None:
         if put.is_routed:
             put.reply(self._cannot_serve_failure(put))
         else:
             self._new_forward(put).start(self._put_as_fallback, self.restart_put)
 
-    def _new_forward(self, put: Put) -> ForwardOperation:
+    def _new_forward(self, put: P) -> ForwardOperation:
         # Always prefer the same replica, so that a client's pipelined puts take effect in the order they were sent.
         replicas = self.peers.in_order(put.placement.other_read_replicas)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or put.request.strict)
         return ForwardOperation(self.parts, put, targets, self._repeat_policy(put))
 
-    def _repeat_policy(self, put: Put) -> RepeatPolicy:
+    def _repeat_policy(self, put: P) -> RepeatPolicy:
         return RepeatPolicy(is_put=True)
 
     def _cannot_serve_failure(self, job: Job) -> Failure:
@@ -165,7 +169,7 @@ class Routing:
         name = self.peers.names([self.ports.number])[0]
         return Failure("unavailable", f"the request was forwarded to {name}, which cannot serve it: {why}")
 
-    def _put_as_fallback(self, put: Put) -> None:
+    def _put_as_fallback(self, put: P) -> None:
         """Coordinate a put that no replica has accepted, if this node may act as a fallback."""
         refusal = self._refusal_as_fallback(put)
         if refusal is None:
@@ -173,7 +177,7 @@ class Routing:
         else:
             self.refuse(put, refusal)
 
-    def _refusal_as_fallback(self, put: Put) -> Failure | None:
+    def _refusal_as_fallback(self, put: P) -> Failure | None:
         if self._is_read_only_for(put):
             why = (
                 "no other replica accepted the write, and this node is read-only: "

@@ -30,8 +30,8 @@ from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.available.retries.forwarded import may_repeat
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.admission import request_of
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import data_write_of
+from quorate.values.requests import PutRequest, WriteRequest
 
 IN_FLIGHT_MAX: Final = 4
 """How many equal writes of a key are forwarded before the next waits. So a few clients never wait for each other."""
@@ -53,7 +53,7 @@ class _Window:
         self.name: Final = name
         self.in_flight: Final[list[Limit]] = []
         """The limits of the forwarded writes, oldest first."""
-        self.waiting: list[Put] = []
+        self.waiting: list[Put[WriteRequest]] = []
 
 
 class CombinedWrites:
@@ -61,13 +61,14 @@ class CombinedWrites:
         self._node: Final = node
         self._windows: Final[dict[object, _Window]] = {}
 
-    def delays(self, put: Put) -> bool:
+    def delays(self, put: Put[WriteRequest]) -> bool:
         """Take an admitted write that is about to be forwarded. Returns True if it waits, and is answered or routed
         again later."""
-        request = request_of(put)
+        request = put.request
         if put.is_routed or not _may_combine(request):
             return False
-        name: object = (put.key, _kind_of(request), put.w, request.strict, request.spares_collection)
+        spares_collection = type(request) is PutRequest and request.spares_collection
+        name: object = (put.key, _kind_of(request), put.w, request.strict, spares_collection)
         window = self._windows.get(name)
         if window is None:
             window = self._windows[name] = _Window(name)
@@ -92,7 +93,7 @@ class CombinedWrites:
                 self._send_waiting(window)
         reply(result)
 
-    def _stop_waiting(self, window: _Window, waiting: list[Put]) -> None:
+    def _stop_waiting(self, window: _Window, waiting: list[Put[WriteRequest]]) -> None:
         """Send the `waiting` writes in place of the oldest write in flight, unless they have been sent."""
         if window.waiting is waiting:
             del window.in_flight[0]
@@ -102,38 +103,41 @@ class CombinedWrites:
         others = window.waiting
         window.waiting = []
         last = others.pop()
-        self._node.route_put(request_of(last), partial(self._answer_all, last, others), last.limit)
+        self._node.route_put(last.request, partial(self._answer_all, last, others), last.limit)
 
-    def _answer_all(self, sent: Put, others: list[Put], result: PutResult | Failure) -> None:
+    def _answer_all(
+        self, sent: Put[WriteRequest], others: list[Put[WriteRequest]], result: PutResult | Failure
+    ) -> None:
         """Answer the write that was `sent`, and the `others` that it stands for."""
         node = self._node
         if isinstance(result, PutResult):
             node.ports.count("writes_combined", len(others))
-            shared = _result_of_others(request_of(sent), result)
+            shared = _result_of_others(sent.request, result)
             for put in others:
                 put.reply(shared)
         elif result.kind == "caller" or sent.limit.is_abandoned():
             # The cause lies with that write alone. The others have not left this node, so they can start again.
             for put in others:
-                node.route_put(request_of(put), put.reply, put.limit)
+                node.route_put(put.request, put.reply, put.limit)
         else:
             for put in others:
                 put.reply(node.load.count_failed_put(result))
         sent.reply(result)
 
 
-def _may_combine(request: PutRequest) -> bool:
+def _may_combine(request: WriteRequest) -> bool:
     """True for the first attempt at an unconditional write of a whole key, without an id, a deadline or a time."""
-    if request.context is not None or request.condition or request.forward_id or request.timeout_ms:
+    write = data_write_of(request)
+    if write is None or write.context is not None or write.condition or write.forward_id or write.timeout_ms:
         return False
-    return may_repeat(request) and not request.shared_time
+    return may_repeat(write) and not (type(write) is PutRequest and write.shared_time)
 
 
-def _kind_of(request: PutRequest) -> int:
-    return _COUNTING_DELETE if request.changes else _DELETE if request.delete else _SET
+def _kind_of(request: WriteRequest) -> int:
+    return _COUNTING_DELETE if type(request) is not PutRequest else _DELETE if request.delete else _SET
 
 
-def _result_of_others(request: PutRequest, result: PutResult) -> PutResult:
+def _result_of_others(request: WriteRequest, result: PutResult) -> PutResult:
     if _kind_of(request) != _SET:
         return replace(result, outcomes=(0,) * len(result.outcomes))
     return replace(result, context=Context({}, result.context.time, result.context.key_hash))

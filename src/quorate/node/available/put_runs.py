@@ -20,7 +20,7 @@ from typing import Final
 from quorate.base.admission.limit import Limit
 from quorate.base.failure import Failure
 from quorate.base.ports import Scheduler
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.node.common.context import NodeContext
@@ -74,11 +74,11 @@ class PutRuns:
 
     # --- At the coordinator ---
 
-    def is_next(self, put: Put, place: RunPlace, plan: PutPlan) -> bool:
+    def is_next(self, put: AnyPut, place: RunPlace, plan: PutPlan) -> bool:
         """True if `put` will follow the put before it to every replica."""
         return self._expected_by_run.get(place.run) == self._route_of(put, place.index, plan)
 
-    def take_reply(self, put: Put, place: RunPlace) -> None:
+    def take_reply(self, put: AnyPut, place: RunPlace) -> None:
         """Let `put`, which is about to be stored, answer for the earlier puts of its run and key."""
         name = (place.run, put.key)
         earlier = self._unanswered.get(name)
@@ -89,7 +89,7 @@ class PutRuns:
         self._unanswered[name] = _Unanswered(put.limit, replies)
         put.reply = partial(self._answer, name, put.limit)
 
-    def on_sent(self, put: Put, place: RunPlace, plan: PutPlan) -> None:
+    def on_sent(self, put: AnyPut, place: RunPlace, plan: PutPlan) -> None:
         """Let the next put of the run follow `put`, whose record is queued for the replicas."""
         bucket = put.bucket
         may_miss_sure_copies = bucket.r + _SURE_COPIES <= bucket.n < bucket.r + bucket.w
@@ -98,10 +98,10 @@ class PutRuns:
             if len(self._expected_by_run) > _RUNS_MAX:
                 del self._expected_by_run[next(iter(self._expected_by_run))]
 
-    def is_replaced(self, put: Put) -> bool:
+    def is_replaced(self, put: AnyPut) -> bool:
         return put.limit in self._replaced
 
-    def _route_of(self, put: Put, index: int, plan: PutPlan) -> object:
+    def _route_of(self, put: AnyPut, index: int, plan: PutPlan) -> object:
         node = self._node
         return (index, put.request.bucket, plan.direct, node.view.version, node.peers.contact_changed_ms)
 
@@ -114,7 +114,7 @@ class PutRuns:
 
     # --- At the node that forwards ---
 
-    def track_forward(self, put: Put, place: RunPlace) -> Outcome:
+    def track_forward(self, put: AnyPut, place: RunPlace) -> Outcome:
         """Record how `put` ends, and return the outcome of the puts before it."""
         scheduler = self._node.ports.scheduler
         earlier = self._forwarded.pop(RunPlace(place.run, place.index - 1), None) or Outcome(scheduler, not place.index)

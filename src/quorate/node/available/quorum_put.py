@@ -13,10 +13,10 @@ from quorate.dynamo.store.records import PreviousRecord
 from quorate.metadata.placement.regions import format_region
 from quorate.metadata.view import NodeView
 from quorate.node.common.peers.node_peers import NodePeers
-from quorate.node.common.requests.admission import request_of
+from quorate.values.requests import WriteEnvelope
 
 
-class NodeQuorumPut(QuorumPut):
+class NodeQuorumPut(QuorumPut[Put[WriteEnvelope]]):
     """Adds rules to the paper's steps: for regions, and for a node that is cut off or reconnecting."""
 
     def __init__(self, operations: Operations, view: NodeView) -> None:
@@ -37,8 +37,8 @@ class NodeQuorumPut(QuorumPut):
                     return self.load.count_failed_put(self.peers.failure("unavailable", message, list(replicas)))
         return plan
 
-    def _keeps_order(self, put: Put) -> bool:
-        return request_of(put).place is not None
+    def _keeps_order(self, put: Put[WriteEnvelope]) -> bool:
+        return put.request.place is not None
 
     def _reconnecting_failure(self, placement: Placement, w: int) -> Failure | None:
         """Refuse a put that would have to wait for replicas to reconnect, while its outcome is still "not done"."""

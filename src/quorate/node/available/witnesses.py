@@ -8,7 +8,7 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.common.context import NodeContext
 from quorate.values.crdt.removals import replicas_to_overlap
 from quorate.values.plain.results import get_result
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite
 
 
 class Witnesses:
@@ -47,7 +47,7 @@ class Witnesses:
 
 
 def witnesses_of(
-    node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
+    node: NodeContext, request: DataWrite, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
     """Return a tally of the true replicas that must store a removal, or None if the write quorum is enough."""
     if request.strict or bucket.is_strict(placement):

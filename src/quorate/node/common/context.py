@@ -9,7 +9,7 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.jobs import partition_of
+from quorate.dynamo.quorum.jobs import Put, partition_of
 from quorate.dynamo.quorum.quorum_put import QuorumPut
 from quorate.dynamo.quorum.routing import Routing
 from quorate.dynamo.requests import GetRequest, PutReply
@@ -32,16 +32,16 @@ from quorate.node.common.writes.write_gate import WriteGate
 from quorate.node.common.writes.write_holds import WriteHolds
 from quorate.replica.consensus.abstention import Abstention
 from quorate.replica.storage import NodeStorage
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteEnvelope, WriteRequest
 
 
 class NodeContext:
     """The parts of a node that all features share. The subclass `Router` implements the request methods."""
 
     queues: KeyQueues
-    quorum_put: QuorumPut
+    quorum_put: QuorumPut[Put[WriteEnvelope]]
     local_reader: LocalReader
-    coordinator: Routing
+    coordinator: Routing[Any]
     """Coordinates ordinary gets and puts, as in the Dynamo paper (`node.available.plain.path`)."""
 
     def __init__(
@@ -94,11 +94,11 @@ class NodeContext:
     def get(self, request: GetRequest, reply: Callable[[Any], None], limit: Limit | None = None) -> None:
         raise NotImplementedError
 
-    def put(self, request: PutRequest, reply: PutReply, gave_up: GaveUp | None = None) -> None:
+    def put(self, request: WriteRequest, reply: PutReply, gave_up: GaveUp | None = None) -> None:
         """Coordinate or forward a new write."""
         raise NotImplementedError
 
-    def route_put(self, request: PutRequest, reply: PutReply, limit: Limit, caught_up: bool = False) -> None:
+    def route_put(self, request: WriteRequest, reply: PutReply, limit: Limit, caught_up: bool = False) -> None:
         """Like `put`, for a write that already has a limit, if that still allows it. `caught_up` is True if it has
         waited for the disk, and has read the other replicas."""
         raise NotImplementedError

@@ -11,7 +11,7 @@ from quorate.net.waits import Wait, admission
 from quorate.node.common.context import NodeContext
 from quorate.values.elements.changes import DROP_EXPIRED, Change
 from quorate.values.elements.elements import HASH
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 
 def hides_expired_fields(found: GetResult) -> bool:
@@ -24,7 +24,7 @@ async def drop_expired_fields(node: NodeContext, key: bytes) -> bool:
     because reads hide these fields.
     """
     _, bucket, name = split_storage_key(key)
-    request = PutRequest(bucket_name(bucket), name, changes=(Change(DROP_EXPIRED, HASH),))
+    request = ChangeElements(bucket_name(bucket), name, (Change(DROP_EXPIRED, HASH),))
     while node.view.bucket(bucket).uses_consensus and node.view.bucket_epochs.is_live(bucket):
         result = await Wait[PutResult | Failure](partial(node.put, request))
         if isinstance(result, Failure) or cast(int, result.outcomes[0]) < EXPIRED_FIELDS_MAX:

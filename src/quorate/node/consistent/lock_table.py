@@ -20,10 +20,9 @@ from quorate.base.limits import CHANGES_WAITING_MAX, FIRM_LOCK_MS, INTENT_PATIEN
 from quorate.dynamo.requests import GetRequest
 from quorate.node.common.context import NodeContext
 from quorate.node.common.writes.key_queues import WaitingRequest
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import is_ordinary, is_transactional, step_of
 from quorate.values.step_types import Apply, Check, Commit, Discard, Guard, LockedWrite, Prepare, Release, Reserve, Step
 from quorate.values.transactions.intents import DONE, REFUSED
-from quorate.values.transactions.protocol import is_ordinary
 
 _CHECK_INTERVAL_MS: Final = 250
 _TOO_MANY_WAITERS: Final = Failure(
@@ -61,15 +60,15 @@ class LockTable:
 
     def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
         """Return the requests that the leader may run now, in order. The others are answered or made to wait."""
-        if len(requests) == 1 and key not in self._locks and _step_of(requests[0]) is None:
+        if len(requests) == 1 and key not in self._locks and not is_transactional(requests[0].request):
             return requests
         first: list[WaitingRequest] = []
         others: list[WaitingRequest] = []
         left = deque(requests)
         while left:
             one = left.popleft()
-            step = _step_of(one)
-            if not one.answered and (step is None or self._passes_backup_freeze(one, step)):
+            step = step_of(one.request)
+            if not one.answered and (not is_transactional(one.request) or self._passes_backup_freeze(one, step)):
                 if type(step) in (Apply, Discard):
                     first.append(one)
                 elif self._passes_lock(key, one, step, left):
@@ -106,8 +105,8 @@ class LockTable:
         least_ms = min(since_ms, write.limit.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
         return max(least_ms, write.limit.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
 
-    def _passes_backup_freeze(self, one: WaitingRequest, step: Step) -> bool:
-        """True if `step` may run. Otherwise a backup has paused transactions, and `one` is answered with a failure."""
+    def _passes_backup_freeze(self, one: WaitingRequest, step: Step | None) -> bool:
+        """True if a transaction's request may run. Otherwise a backup has paused them, and `one` gets a failure."""
         if self._node.storage.consensus_records.frozen and type(step) not in (Check, Reserve, Release, LockedWrite):
             one.answer(_BACKUP_RUNNING_FAILURE)
         return not one.answered
@@ -123,9 +122,9 @@ class LockTable:
                 self._lock_key(
                     key, _KeyLock(step.ticket, last.waiting, last.since_ms, step.lease_ms >= FIRM_LOCK_MS), step
                 )
-            elif lock is not None and not isinstance(one.request, GetRequest):
+            elif lock is not None and type(one.request) is not GetRequest:
                 self._add_waiter(one, lock.waiting)
-                if is_ordinary(step):
+                if is_ordinary(one.request):
                     self._schedule_wait_timeout(key, one, lock)
                 return False
             return True
@@ -187,10 +186,6 @@ class LockTable:
             waiting.append(one)
 
 
-def _step_of(one: WaitingRequest) -> Step | None:
-    return one.request.step if isinstance(one.request, PutRequest) else None
-
-
 def _ticket_of(one: WaitingRequest) -> int:
-    step = _step_of(one)
+    step = step_of(one.request)
     return step.ticket if isinstance(step, (Reserve, LockedWrite, Release, Prepare, Guard, Commit)) else 0

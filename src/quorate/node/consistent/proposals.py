@@ -6,17 +6,19 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import RECORD_BYTES_MAX
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.metadata.view import NodeView
 from quorate.node.common.context import NodeContext
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.replica.new_versions import NodeVersions
-from quorate.values.consensus.next_values import ConsensusValue, Request, Result
+from quorate.values.consensus.next_values import ConsensusValue, Result
 from quorate.values.consensus.record_types import Ballot, ConsensusRecord
 from quorate.values.consensus.records import encode_consensus_record, trace_of
 from quorate.values.plain.operations import OUTCOME_FORGOTTEN
-from quorate.values.requests import Delivery, PutRequest
+from quorate.values.request_parts import is_transactional, step_of
+from quorate.values.requests import Delivery, FetchAndHold, PutRequest, WriteRequest
 from quorate.values.transactions import intents
 from quorate.values.transactions.intents import Blocked
 from quorate.values.transactions.protocol import needs_commit_records
@@ -57,9 +59,9 @@ class OwnEvents:
         return actor, self._new_versions.time_after(time_of(record))
 
 
-def apply_request(value: ConsensusValue, request: Request) -> Result | Blocked:
+def apply_request(value: ConsensusValue, request: GetRequest | WriteRequest) -> Result | Blocked:
     """Apply one request or transaction step to `value`. Returns `Blocked` if an open transaction holds the key."""
-    if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
+    if value.pending is None and not is_transactional(request) and type(request) is not FetchAndHold:
         return value.apply(request)
     return intents.apply(value, request)
 
@@ -69,13 +71,13 @@ def apply_once(
 ) -> Result | Blocked:
     """Apply one request. If it may be a retry of a write whose id the key no longer lists, fail it as "unknown"."""
     request = one.request
-    if not isinstance(request, PutRequest):
+    if type(request) is GetRequest:
         return apply_request(value, request)
     if request.delivery is not None and may_have_dropped_completion(node.view, ring_version, request.delivery):
         return OUTCOME_FORGOTTEN
-    if bucket.converting and needs_commit_records(request.step):
+    if bucket.converting and needs_commit_records(step_of(request)):
         return _CONVERTING_FAILURE
-    if not request.operation or request.operation in value.refused:
+    if type(request) is not PutRequest or not request.operation or request.operation in value.refused:
         return apply_request(value, request)
     recent, listed = node.storage.recent, value.operations
     waited_ms = node.pressure.waited_ms(request, one.limit.left_ms())

@@ -23,7 +23,8 @@ from quorate.base.failure import Code, Failure
 from quorate.base.limits import KIB
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.values.consensus.record_types import ForwardResult, Sender
-from quorate.values.requests import Delivery, PutRequest
+from quorate.values.request_parts import condition_of
+from quorate.values.requests import Delivery, WriteEnvelope, WriteRequest
 
 REPLIES_BYTES_MAX: Final = 256 * KIB
 """Maximum total size of the replies that one key stores."""
@@ -93,12 +94,12 @@ class CompletionRecords:
     def has_room_for(self, size: int) -> bool:
         return size <= SMALL_REPLY_BYTES or self._replies_bytes + size <= REPLIES_BYTES_MAX
 
-    def record_result(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
+    def record_result(self, delivery: Delivery, request: WriteRequest, result: PutResult | Failure) -> None:
         """Store the result of a write that has just been applied or refused."""
         results, number = self._drop_unneeded_records(delivery), delivery.number
         reply = b""
         if isinstance(result, PutResult) and result.done:
-            if result.before is not None and not request.condition:
+            if result.before is not None and not condition_of(request):
                 result = replace(result, before=without_values(result.before))
             reply = _encode(result)
             if not self.has_room_for(len(reply)):
@@ -160,9 +161,9 @@ class ForwardedWrites:
         self._unanswered_by_key: dict[tuple[bytes, bytes], list[int]] = {}
         """(bucket, key) → the numbers of its unanswered writes, in ascending order."""
 
-    def open(
-        self, request: PutRequest, reply: Callable[[Any], None], incarnation: int, ring_version: int
-    ) -> tuple[PutRequest, Callable[[Any], None]]:
+    def open[W: WriteEnvelope](
+        self, request: W, reply: Callable[[Any], None], incarnation: int, ring_version: int
+    ) -> tuple[W, Callable[[Any], None]]:
         """Give `request` the next number, and return it with a wrapped `reply` that marks the write as answered."""
         self._last_number = number = self._last_number + 1
         key = (request.bucket, request.key)

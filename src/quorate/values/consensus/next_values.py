@@ -53,14 +53,14 @@ from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.flattening import flattening_failure
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, sibling_of_earlier_attempt
 from quorate.values.plain.results import get_result
-from quorate.values.requests import Delivery, PutRequest
+from quorate.values.requests import DataWrite, Delivery, PutRequest, WriteRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
 from quorate.values.versions.contexts import context_of, with_expiry_of
 from quorate.values.versions.retention import has_long_ended_list
 from quorate.values.versions.write_rules import WriteRules
 
-Request = GetRequest | PutRequest
+Request = GetRequest | DataWrite
 Result = GetResult | PutResult | Failure
 
 _NO_PAGES: Final = PageSet()
@@ -168,7 +168,7 @@ class ConsensusValue:
 
     def apply(self, request: Request) -> Result:
         """Apply one request, and return its result or failure."""
-        if isinstance(request, PutRequest) and request.delivery is not None:
+        if type(request) is not GetRequest and request.delivery is not None:
             return self._apply_once(request, request.delivery)
         return self._apply(request)
 
@@ -178,7 +178,7 @@ class ConsensusValue:
             self._completions = CompletionRecords(self._senders)
         return self._completions.earlier(delivery)
 
-    def complete(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
+    def complete(self, delivery: Delivery, request: WriteRequest, result: PutResult | Failure) -> None:
         """Store the reply to a forwarded write that has just run, so that a resend gets the same reply. Call `earlier`
         first."""
         assert self._completions is not None
@@ -186,7 +186,7 @@ class ConsensusValue:
             self._replace_content(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
         self._completions.record_result(delivery, request, result)
 
-    def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
+    def _apply_once(self, request: DataWrite, delivery: Delivery) -> Result:
         earlier = self.earlier(delivery)
         if earlier is not None:
             return earlier
@@ -210,9 +210,9 @@ class ConsensusValue:
         if _is_client_request(request):
             self.delete_if_expired()
         try:
-            if isinstance(request, PutRequest):
+            if type(request) is PutRequest:
                 return self._earlier_result(request) or self._put(request)
-            return self._read_current_value()
+            return self._read_current_value() if type(request) is GetRequest else self._put(request)
         except WrongType as error:
             return Failure("wrong type", str(error))
         except CallerError as error:
@@ -240,14 +240,14 @@ class ConsensusValue:
             return PutResult(_unmatchable_context(context_of(record, self._key_hash)), len(record.siblings))
         return None
 
-    def _put(self, request: PutRequest) -> PutResult | Failure:
+    def _put(self, request: DataWrite) -> PutResult | Failure:
         if request.condition != ALWAYS and not self._meets_condition(request):
             if request.repeated and request.operation:
                 if self.record is None:
                     self._replace_content(b"", "", TOMBSTONE, 0)
                 self.refused = (*self.refused, request.operation)[-ENDED_MAX:]
             return self._refused_result()
-        if request.changes:
+        if type(request) is not PutRequest:
             return self._apply_changes(request.changes, request.condition == IF_UNCHANGED)
         if request.delete:
             if self.record is not None or request.condition or request.repeated:
@@ -277,7 +277,7 @@ class ConsensusValue:
         if operation and operation not in self.operations:
             self.operations = (*self.operations, operation)[-CONSENSUS_OPERATIONS_MAX:]
 
-    def _meets_condition(self, request: PutRequest) -> bool:
+    def _meets_condition(self, request: DataWrite) -> bool:
         if request.condition == IF_UNCHANGED:
             seen = request.context
             if seen is None or (seen.key_hash and seen.key_hash != self._key_hash):
@@ -367,7 +367,7 @@ def _is_client_request(request: Request) -> bool:
 
     Such a write only settles earlier, undecided writes, so it must not delete the key as expired.
     """
-    return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
+    return type(request) is GetRequest or not request.repeated or bool(request.operation)
 
 
 def _unmatchable_context(context: Context) -> Context:

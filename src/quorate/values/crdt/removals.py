@@ -34,7 +34,7 @@ from quorate.values.elements.changes import (
     Change,
 )
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest
+from quorate.values.requests import DataWrite, PutRequest
 
 NEEDS_REPLICA_ERROR: Final = (
     "too few of this key's replicas can be reached to remove values, change a TTL or confirm that the key is missing. "
@@ -48,11 +48,11 @@ def replicas_to_overlap(n: int, bucket_w: int, w: int) -> int:
     return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1
 
 
-def is_removal(request: PutRequest) -> bool:
+def is_removal(request: DataWrite) -> bool:
     """True if `request` removes an element or the whole key, now or by a TTL. Writing a string does not count."""
-    changes = request.changes
-    if not changes:
+    if type(request) is PutRequest:
         return request.delete
+    changes = request.changes
     last = changes[-1]
     if last.action == CLEAR or (last.action == EXCHANGE and last.value is None):
         return True
@@ -84,12 +84,12 @@ def misses_target(changes: tuple[Change, ...], outcomes: tuple[object, ...]) -> 
 
 
 def needs_replica(
-    request: PutRequest, last_write_wins: bool, members: Collection[int], all_replicas: Collection[int]
+    request: DataWrite, last_write_wins: bool, members: Collection[int], all_replicas: Collection[int]
 ) -> bool:
     """True if an older value could reappear unless replicas store `request`. `all_replicas` includes every region."""
     if not is_removal(request):
         return False
-    if request.changes or request.context is None:
+    if type(request) is not PutRequest or request.context is None:
         return True
     clock = request.context.clock
     if not clock:

@@ -7,7 +7,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
-from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
+from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest, WriteEnvelope
 from quorate.values.versions.attempts import has_ended, has_operation
 from quorate.values.versions.losers import is_loser, without_losers
 
@@ -32,7 +32,7 @@ retry, so it could otherwise never overwrite a key that was written twice before
 """
 
 
-def age_of(request: PutRequest) -> float:
+def age_of(request: WriteEnvelope) -> float:
     """The longest time that can have passed since the client first sent the retried `request`, in milliseconds."""
     if request.age_ms >= AGE_ASSUMED:
         return REQUEST_TIMEOUT_MAX_MS

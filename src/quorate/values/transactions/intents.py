@@ -11,7 +11,6 @@ giving the primary a new version aborts it. A proposer may apply a step twice, s
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
@@ -23,14 +22,23 @@ from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Actor, Record
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.values.collections.open_value import NextEvent
-from quorate.values.consensus.next_values import ConsensusValue, Request, Result
+from quorate.values.consensus.next_values import ConsensusValue, Result
 from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.consensus.records import encode_consensus_record, pending_in, trace_in
 from quorate.values.elements.changes import ALWAYS, CLEAR, is_long
 from quorate.values.expiry.key_epochs import has_expired, has_live_value
+from quorate.values.flat_writes import decode_data_write, encode_write
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending
 from quorate.values.pages.page_set import PageSet
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of, is_ordinary, routed_write, step_of
+from quorate.values.requests import (
+    DataWrite,
+    FetchAndHold,
+    RunPrograms,
+    TransactionStep,
+    TransactionWrite,
+    WriteRequest,
+)
 from quorate.values.step_types import (
     Abort,
     Apply,
@@ -43,17 +51,15 @@ from quorate.values.step_types import (
     LockedWrite,
     Prepare,
     Reserve,
-    Step,
     VerdictStep,
+    WritingStep,
 )
-from quorate.values.transactions.protocol import ABORTED, COMMITTED, NO_VERSION, OPEN
+from quorate.values.transactions.protocol import ABORTED, COMMITTED, NO_VERSION, OPEN, CommitPart
 from quorate.values.versions.contexts import context_of
 
 REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 DONE: Final = PutResult(EMPTY_CONTEXT, 0)
 _NOTHING_PENDING: Final = Pending()
-_encode: Final = msgspec.msgpack.Encoder().encode
-_decode_put: Final = msgspec.msgpack.Decoder(PutRequest).decode
 
 _PagingArguments = tuple[PageSet | None, int]
 """The `pages` and `fanout` arguments of `ConsensusValue`, which it needs for large collections."""
@@ -67,19 +73,19 @@ class Blocked(NamedTuple):
     """For a get, the value to return if the transaction has not committed yet. None if the request must wait."""
 
 
-def apply(value: ConsensusValue, request: Request) -> Result | Blocked:
+def apply(value: ConsensusValue, request: GetRequest | WriteRequest) -> Result | Blocked:
     """Apply a transaction step, or an ordinary request to a consensus key that may have an intent."""
     intent = (value.pending or _NOTHING_PENDING).intent
-    if not isinstance(request, PutRequest):
+    if type(request) is GetRequest:
         return value.apply(request) if intent is None else _get_under(intent, value, request)
-    step = request.step
-    if step is not None and type(step) not in (Reserve, LockedWrite):
-        return _apply_step(value, request, step)
-    if intent is not None:
+    if type(request) is RunPrograms or type(request) is FetchAndHold:
+        return _not_for_one_key(request)
+    if intent is not None and (is_ordinary(request) or type(step_of(request)) is Reserve):
         return Blocked(intent, None)
-    if type(step) is Reserve:
-        found = value.apply(GetRequest(request.bucket, request.key))
-        return replace(DONE, before=found) if isinstance(found, GetResult) else found
+    if type(request) is TransactionStep:
+        return _apply_step(value, request)
+    if type(request) is TransactionWrite:
+        return _apply_write(value, routed_write(request), request.step)
     return value.apply(request)
 
 
@@ -105,9 +111,9 @@ def if_committed(
 ) -> Record:
     """Return `record` as it will be if its intent commits. If `names` is given, only those elements need be up to
     date."""
-    if names is not None and intent.write and is_long((write := _decode_put(intent.write)).changes):
-        changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
-        intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
+    if names is not None and intent.write and is_long(changes_of(write := decode_data_write(intent.write))):
+        changes = tuple([one for one in changes_of(write) if one.name in names or one.action == CLEAR])
+        intent = replace(intent, write=encode_write(replace(write, changes=changes)) if changes else b"")
     # Write as an actor that belongs to no member. The actor depends only on the transaction's id, so every restore
     # produces the same version.
     actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)
@@ -120,7 +126,7 @@ def _value_after_commit(
     """Return the value of `record` after the put in `intent`."""
     value = _as_prepared(record, intent, key, next_event, paging)
     if intent.write:
-        value.apply(_decode_put(intent.write))
+        value.apply(decode_data_write(intent.write))
         value.advance_unless_changed(record)
     return value
 
@@ -138,11 +144,23 @@ def _get_under(intent: Intent, value: ConsensusValue, request: GetRequest) -> Re
     return Blocked(intent, found) if intent.write and isinstance(found, GetResult) else found
 
 
-def _apply_step(value: ConsensusValue, request: PutRequest, step: Step) -> Result:
-    if isinstance(step, (Prepare, Guard)):
-        return _prepare(value, request, step)
+def _apply_write(value: ConsensusValue, write: DataWrite, step: WritingStep) -> Result:
+    if isinstance(step, LockedWrite):
+        return value.apply(write)
+    if isinstance(step, Prepare):
+        return _prepare(value, write, step)
     if isinstance(step, Commit):
-        return _commit(value, request, step)
+        return _commit(value, write, step)
+    return _not_for_one_key(step)
+
+
+def _apply_step(value: ConsensusValue, request: TransactionStep) -> Result:
+    step = request.step
+    if isinstance(step, Reserve):
+        found = value.apply(GetRequest(request.bucket, request.key))
+        return replace(DONE, before=found) if isinstance(found, GetResult) else found
+    if isinstance(step, Guard):
+        return _prepare(value, request, step)
     if isinstance(step, (Apply, Discard)):
         _resolve(value, request.key, step)
         return DONE
@@ -151,10 +169,14 @@ def _apply_step(value: ConsensusValue, request: PutRequest, step: Step) -> Resul
         return DONE
     if isinstance(step, (Check, Abort, Conclude)):
         return replace(DONE, outcomes=(_verdict(value, request, step),))
+    return _not_for_one_key(step)
+
+
+def _not_for_one_key(step: object) -> Failure:
     return Failure("caller", f"the step {type(step).__name__} cannot be applied to a single key")
 
 
-def _prepare(value: ConsensusValue, request: PutRequest, step: Prepare | Guard) -> Result:
+def _prepare(value: ConsensusValue, request: CommitPart, step: Prepare | Guard) -> Result:
     """Store the step's intent."""
     pending = value.pending or _NOTHING_PENDING
     intent = step.intent
@@ -169,14 +191,14 @@ def _prepare(value: ConsensusValue, request: PutRequest, step: Prepare | Guard) 
         if request.context is not None and request.context.clock != context_of(value.record).clock:
             return REFUSED
     outcomes: Outcomes = ()
-    if type(step) is Prepare:
-        write = replace(request, context=None, condition=ALWAYS, step=None)
+    if type(request) is not TransactionStep:
+        write = replace(request, context=None, condition=ALWAYS)
         trial = _as_prepared(
             value.record, intent, request.key, _placeholder_actor_and_time, (value.pages, value.fanout)
         ).apply(write)
         if not isinstance(trial, PutResult):
             return trial
-        intent = replace(intent, write=_encode(write))
+        intent = replace(intent, write=encode_write(write))
         outcomes = trial.outcomes[:1]
     if value.record is None:
         # An intent must be stored in a record. An empty record keeps the absent key's version.
@@ -185,7 +207,7 @@ def _prepare(value: ConsensusValue, request: PutRequest, step: Prepare | Guard) 
     return replace(DONE, outcomes=outcomes)
 
 
-def _commit(value: ConsensusValue, request: PutRequest, step: Commit) -> Result:
+def _commit(value: ConsensusValue, request: DataWrite, step: Commit) -> Result:
     """Apply a `Commit` step to the transaction's primary key."""
     if has_commit_record(value.pending, step.transaction):
         return DONE
@@ -208,7 +230,7 @@ def _commit(value: ConsensusValue, request: PutRequest, step: Commit) -> Result:
     return DONE
 
 
-def _verdict(value: ConsensusValue, request: PutRequest, step: VerdictStep) -> int:
+def _verdict(value: ConsensusValue, request: TransactionStep, step: VerdictStep) -> int:
     """Return `COMMITTED`, `ABORTED` or `OPEN` for a transaction. `value` is the state of its primary key. Any step but
     `Check` aborts an open transaction."""
     if has_commit_record(value.pending, step.transaction):

@@ -312,7 +312,7 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
 
 
 def with_forward_id(record: Record, time: int, forward_id: int) -> Record:
-    """Store a `PutRequest.forward_id` in the string or tombstone that was just written at the HLC `time`."""
+    """Store a `WriteEnvelope.forward_id` in the string or tombstone that was just written at the HLC `time`."""
     siblings = [replace(one, operation=forward_id) if one.time == time else one for one in record.siblings]
     return Record(record.clock, siblings, record.elements)
 

@@ -4,7 +4,7 @@
 0x7A11ED, 40 zero bits      the sibling has lost under last-write-wins (`losers`)
 0x7A11ED, 40 bits           the hash of a put's dot (`attempts`)
 0x7A11EE, 40 bits           the hash of an operation id
-0x7A11EF, 40 bits           an operation id that a node has chosen (`PutRequest.forward_id`)
+0x7A11EF, 40 bits           an operation id that a node has chosen (`WriteEnvelope.forward_id`)
 0x1E847BD5A7, 26 bits       the Unix minute of the latest retry (`retention`)
 anything else               a client's operation id
 """

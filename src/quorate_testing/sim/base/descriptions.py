@@ -50,7 +50,8 @@ from quorate.values.elements.changes import (
     WITHDRAW,
     Change,
 )
-from quorate.values.requests import PutRequest
+from quorate.values.flat_writes import FlatWrite, flatten
+from quorate.values.requests import WriteRequest
 
 FIELD_LENGTH_MAX = 60
 SHOWN_ID_MODULUS = 1_000_000
@@ -82,7 +83,7 @@ _OMITTED_FIELDS = frozenset(
 """Message fields that are formatted separately, or omitted."""
 
 
-def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequest) -> str:
+def describe_request(request: GetRequest | WriteRequest | FlatWrite | KeysRequest | ExpiryRequest) -> str:
     """Describe a client's request."""
     within = f"within {request.timeout_ms} ms"
     if isinstance(request, KeysRequest):
@@ -92,6 +93,8 @@ def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequ
         return f"GET {name}{f' r={request.r}' if request.r else ''}  {within}"
     if isinstance(request, ExpiryRequest):
         return f"EXPIRE {name} {f'at {request.expiry_ms}' if request.expiry_ms else 'never'}  {within}"
+    if not isinstance(request, FlatWrite):
+        request = flatten(request)
     parts = ["DELETE" if request.delete else "CHANGE" if request.changes else "PUT", name]
     parts += [_describe_change(change) for change in request.changes]
     if not (request.delete or request.changes):
@@ -137,7 +140,7 @@ def describe_message(message: PeerMessage) -> str:
     body = getattr(message, "body", None)
     parts += [describe_body(body)] if isinstance(body, bytes) and body else []
     request = getattr(message, "request", None)
-    parts += [describe_request(request)] if isinstance(request, GetRequest | PutRequest) else []
+    parts += [describe_request(request)] if isinstance(request, GetRequest | FlatWrite) else []
     result = getattr(message, "result", None)
     parts += [describe_result(result)] if isinstance(result, GetResult | PutResult | Failure) else []
     digest = getattr(message, "digest", None)

@@ -25,7 +25,7 @@ from quorate.metadata.users import Account, User
 from quorate.node.node import Node
 from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.elements.elements import HASH
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from quorate_testing.sim.base.databases import draw_buckets
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.bucket_generations.orders import Orders
@@ -127,7 +127,7 @@ class FlushChecker:
         size_bytes = int(low * (high / low) ** self._rng.random())
         key = self._new_key(self._rng.choice(self._buckets))
         fields = tuple(Change(ASSIGN, HASH + b"%04d" % at, b"v" * 200) for at in range(size_bytes // 200))
-        request = PutRequest(*key, changes=fields) if self._rng.chance(0.5) else PutRequest(*key, b"v" * size_bytes)
+        request = ChangeElements(*key, fields) if self._rng.chance(0.5) else PutRequest(*key, b"v" * size_bytes)
         self._orders.give(partial(put, request))
         self._orders.finish()
 

@@ -10,7 +10,7 @@ from quorate.interface.store import Admin
 from quorate.node.node import Node
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite, PutRequest
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator, Reply
@@ -101,7 +101,7 @@ class SingleKeyChecker:
                 delay_ms = self._rng.uniform(0, self._rng.choice(CLOSED_BUCKET_WRITE_DELAYS_MS))
                 cluster.loop.after_ms(delay_ms, partial(self._write, number, request, [b"v"]))
 
-    def _write(self, number: int, request: PutRequest, values: list[bytes]) -> None:
+    def _write(self, number: int, request: DataWrite, values: list[bytes]) -> None:
         machine, loop = self._cluster.machines[number], self._cluster.loop
         node, process, began_us = machine.node, machine.process, loop.now_us
         expected = self._expected_values  # Keep this round's dict, so that a reply after the next check has no effect.
@@ -141,14 +141,14 @@ class SingleKeyChecker:
         return list(wrong)
 
 
-def _increment_request(bucket: bytes, round_: int, member: int, amount: int, w: int) -> PutRequest:
-    return PutRequest(bucket, b"count %d at %d" % (round_, member), w=w, changes=(Change(ADD, COUNTER, amount),))
+def _increment_request(bucket: bytes, round_: int, member: int, amount: int, w: int) -> ChangeElements:
+    return ChangeElements(bucket, b"count %d at %d" % (round_, member), (Change(ADD, COUNTER, amount),), w=w)
 
 
 def _has_writes_to_send(node: Node) -> bool:
     return bool(node.storage.hints.backlog_by_replica or node.load.in_flight_bytes or node.storage.lone_spans.exist)
 
 
-def put(request: PutRequest, node: Node, reply: Reply) -> None:
+def put(request: DataWrite, node: Node, reply: Reply) -> None:
     """Send a put through the operator's interface, which retries it until it succeeds."""
     node.put(request, lambda result: reply(Admin() if isinstance(result, PutResult) else result))

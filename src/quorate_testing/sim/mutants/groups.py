@@ -17,7 +17,7 @@ from quorate.replica.consensus.tail import EntryFate, Tail
 from quorate.replica.consensus.tail_store import TailStore
 from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.consensus.record_types import NO_BALLOT
-from quorate.values.step_types import RunBatch
+from quorate.values.requests import RunPrograms
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, FAILOVER, MEMBERSHIP
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
@@ -293,7 +293,7 @@ def a_declined_program_keeps_its_writes(patches: Patches) -> None:
 )
 def a_repeated_batch_runs_again(patches: Patches) -> None:
     def complete(self: Any, delivery: Any, request: Any, result: Any) -> None:
-        if type(request.step) is not RunBatch:
+        if type(request) is not RunPrograms:
             genuine(self, delivery, request, result)
 
     genuine = patches.replace(ConsensusValue, "complete", complete)

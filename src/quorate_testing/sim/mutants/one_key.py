@@ -8,12 +8,13 @@ from quorate.data.transactions import one_key
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.available.merging import key_transactions
 from quorate.node.available.merging.pending_write import PendingWrite
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.values.crdt import conditions, removals
 from quorate.values.elements.changes import CLEAR, REMOVE
 from quorate.values.key_transactions import KeyState
 from quorate.values.leased_writes import may_read_and_reset
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import DataWrite
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
@@ -48,7 +49,7 @@ def a_batch_trusts_its_hold(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def a_batch_needs_only_what_its_last_change_needs(patches: Patches) -> None:
-    def is_unconfirmed(self: key_transactions._Commit, one: WaitingRequest) -> bool:
+    def is_unconfirmed(self: key_transactions._Commit, one: WaitingChanges) -> bool:
         return bool(self._unwitnessed_removals) and one.request.changes[-1].action in (CLEAR, REMOVE)
 
     patches.replace(key_transactions._Commit, "_is_unconfirmed", is_unconfirmed)
@@ -56,7 +57,7 @@ def a_batch_needs_only_what_its_last_change_needs(patches: Patches) -> None:
 
 @mutant("GETSET reports a key as missing after a failed read.", (NOT_MISSING,), PARTITIONED, WHY_THESE_OPTIONS)
 def getset_takes_an_unread_key_for_missing(patches: Patches) -> None:
-    def is_unconfirmed(self: PendingWrite, one: WaitingRequest) -> bool:
+    def is_unconfirmed(self: PendingWrite, one: WaitingChanges) -> bool:
         return not may_read_and_reset(one.request.changes) and genuine(self, one)
 
     genuine = patches.replace(PendingWrite, "_is_unconfirmed", is_unconfirmed)
@@ -64,7 +65,8 @@ def getset_takes_an_unread_key_for_missing(patches: Patches) -> None:
 
 @mutant("Replacing a collection needs no replica.", (REPLACED,), PARTITIONED, WHY_THESE_OPTIONS)
 def fallbacks_replace_a_collection(patches: Patches) -> None:
-    def is_removal(request: PutRequest) -> bool:
-        return not (len(request.changes) > 1 and request.changes[0].action == CLEAR) and genuine(request)
+    def is_removal(request: DataWrite) -> bool:
+        changes = changes_of(request)
+        return not (len(changes) > 1 and changes[0].action == CLEAR) and genuine(request)
 
     genuine = patches.replace(removals, "is_removal", is_removal)

@@ -14,10 +14,11 @@ from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.recovery import TransactionRecovery
 from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.elements.changes import ALWAYS
-from quorate.values.requests import PutRequest
-from quorate.values.step_types import Check, LockedWrite, Prepare
+from quorate.values.request_parts import data_write_of, is_ordinary, routed_write
+from quorate.values.requests import DataWrite, TransactionStep, TransactionWrite, WriteRequest
+from quorate.values.step_types import Check, Prepare
 from quorate.values.transactions import intents
-from quorate.values.transactions.protocol import ABORTED, OPEN, CommitRequest
+from quorate.values.transactions.protocol import ABORTED, OPEN, CommitPart, CommitRequest
 from quorate_testing.sim.base.fault_kinds import BLACKOUT
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
@@ -65,7 +66,7 @@ def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def an_intent_ignores_the_version(patches: Patches) -> None:
-    def prepare(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
+    def prepare(value: ConsensusValue, request: CommitPart, step: Any) -> Any:
         return genuine(value, replace(request, context=None), step)
 
     genuine = patches.replace(intents, "_prepare", prepare)
@@ -73,7 +74,7 @@ def an_intent_ignores_the_version(patches: Patches) -> None:
 
 @mutant("An intent replaces that of another transaction.", DETECTING_CHECKS, WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def an_intent_replaces_another(patches: Patches) -> None:
-    def prepare(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
+    def prepare(value: ConsensusValue, request: CommitPart, step: Any) -> Any:
         if value.pending is not None:
             value.pending = replace(value.pending, intent=None)
         return genuine(value, request, step)
@@ -83,7 +84,7 @@ def an_intent_replaces_another(patches: Patches) -> None:
 
 @mutant("A transaction commits although its primary has changed.", DETECTING_CHECKS, WITHOUT_FAULTS, WHY_THESE_OPTIONS)
 def the_commit_ignores_the_version(patches: Patches) -> None:
-    def commit(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
+    def commit(value: ConsensusValue, request: DataWrite, step: Any) -> Any:
         return genuine(value, replace(request, context=None, condition=ALWAYS), step)
 
     genuine = patches.replace(intents, "_commit", commit)
@@ -96,7 +97,7 @@ def the_commit_ignores_the_version(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def an_abort_does_not_write_the_primary(patches: Patches) -> None:
-    def verdict(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
+    def verdict(value: ConsensusValue, request: TransactionStep, step: Any) -> Any:
         found = genuine(value, request, Check(step.transaction))
         return ABORTED if found == OPEN and type(step) is not Check else found
 
@@ -120,10 +121,12 @@ def reads_ignore_intents(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def writes_ignore_intents(patches: Patches) -> None:
-    def apply(value: ConsensusValue, request: GetRequest | PutRequest) -> Any:
+    def apply(value: ConsensusValue, request: GetRequest | WriteRequest) -> Any:
         result = genuine(value, request)
-        is_write = isinstance(request, PutRequest) and (request.step is None or type(request.step) is LockedWrite)
-        return value.apply(request) if is_write and isinstance(result, intents.Blocked) else result
+        if type(request) is GetRequest or not (is_ordinary(request) and isinstance(result, intents.Blocked)):
+            return result
+        write = routed_write(request) if type(request) is TransactionWrite else data_write_of(request)
+        return result if write is None else value.apply(write)
 
     genuine = patches.replace(intents, "apply", apply)
 
@@ -148,7 +151,7 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     WHY_THESE_OPTIONS,
 )
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:
-    def commit(value: ConsensusValue, request: PutRequest, step: Any) -> Any:
+    def commit(value: ConsensusValue, request: DataWrite, step: Any) -> Any:
         commit_records = value.pending.commit_records if value.pending is not None else ()
         return genuine(
             value, request, replace(step, finished=tuple(commit_record.transaction for commit_record in commit_records))

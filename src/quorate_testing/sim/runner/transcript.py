@@ -17,7 +17,7 @@ from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
-from quorate.values.requests import PutRequest
+from quorate.values.flat_writes import FlatWrite
 from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.base.descriptions import describe_key, describe_message
 from quorate_testing.sim.base.options import Outcome, SimOptions
@@ -138,7 +138,7 @@ class Transcript:
     def _concerns_key(self, message: PeerMessage, source: int, target: int) -> bool:
         """True if the message is about the key, or replies to one that was."""
         request = getattr(message, "request", None)
-        if isinstance(request, GetRequest | PutRequest):
+        if isinstance(request, GetRequest | FlatWrite):
             about = (request.bucket, request.key) in self._key_names
         else:
             encoded = msgspec.msgpack.encode(message)

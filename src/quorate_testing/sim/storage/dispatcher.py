@@ -21,7 +21,8 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
-from quorate.values.requests import PutRequest
+from quorate.values.flat_writes import flatten
+from quorate.values.requests import DataWrite, PutRequest, WriteEnvelope
 from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKET_REGISTERS, BUCKETS
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.descriptions import describe_request, describe_result
@@ -43,7 +44,7 @@ REPLY_MARGIN_MS = 150
 
 _encode = msgspec.msgpack.Encoder().encode
 
-Request = GetRequest | PutRequest | KeysRequest | ExpiryRequest
+Request = GetRequest | DataWrite | KeysRequest | ExpiryRequest
 Result = GetResult | PutResult | KeysPage | ExpiryResult | Failure
 
 
@@ -256,7 +257,7 @@ class Dispatcher:
             loop.now_us,
             -client.number,
             KIND_INVOKE,
-            _encode(request),
+            _encode(flatten(request) if isinstance(request, WriteEnvelope) else request),
             lambda: f"c{client.number} → n{node}  {describe_request(request)}",
         )
 
@@ -359,7 +360,11 @@ class Dispatcher:
         if attempt.timeout_timer is not None:
             attempt.timeout_timer.cancel()
             attempt.timeout_timer = None
-        if self._availability is not None and isinstance(attempt.request, PutRequest) and isinstance(result, Failure):
+        if (
+            self._availability is not None
+            and isinstance(attempt.request, WriteEnvelope)
+            and isinstance(result, Failure)
+        ):
             strict = attempt.request.strict or attempt.request.bucket in self.strict_buckets
             w = attempt.request.w or self.cluster.defaults.w
             if not strict:

@@ -22,7 +22,7 @@ from quorate.interface.store import KeysRequest
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, HASH, SET, elements_of_type, values
 from quorate.values.plain.results import get_result
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite, PutRequest
 from quorate_testing.sim.base.buckets import BUCKET_ELEMENTS
 from quorate_testing.sim.base.history import History, Violation, WriteEntry
 from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX
@@ -139,7 +139,7 @@ class ElementClient:
         if change.action == CLEAR and rng.chance(0.5):
             workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, delete=True), None)
         else:
-            workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, changes=(change,)), None)
+            workload.send(self, node, ChangeElements(BUCKET_ELEMENTS, key, (change,), timeout_ms=timeout_ms), None)
 
     def _draw_change(self, kind: bytes) -> Change:
         if self.rng.chance(CLEAR_SHARE):
@@ -182,7 +182,7 @@ class ElementClient:
         elif result is None or (isinstance(result, Failure) and result.kind == "unknown"):
             workload.count("cells maybe changed")
             # Each value of a field must identify one write, so an assignment of one is not repeated.
-            if isinstance(request, PutRequest) and own.change.value is None and self.rng.chance(REPEAT_SHARE):
+            if isinstance(request, DataWrite) and own.change.value is None and self.rng.chance(REPEAT_SHARE):
                 self._to_repeat = (request.key, own.change)
         else:
             workload.count("cells not changed")

@@ -20,7 +20,7 @@ from quorate.dynamo.versions.record import Context
 from quorate.values.elements import changes
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, DataWrite, PutRequest
 from quorate_testing.sim.base.buckets import BUCKET_REGISTERS
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Violation, WriteEntry
 from quorate_testing.sim.base.random_streams import SeededRng
@@ -101,7 +101,7 @@ class Load(Protocol):
 
     def count(self, what: str) -> None: ...
 
-    def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:
+    def send(self, client: RegisterClient, node: int, request: GetRequest | DataWrite, entry: None) -> None:
         """Send a request. The client's `on_answer` is called once, with None if the outcome is unknown."""
 
 
@@ -143,7 +143,7 @@ class RegisterClient:
         self._operation_index = workload.registers.begin(storage_key, self._key, operation)
         workload.send(self, workload.any_node(self.number, self.rng), request, None)
 
-    def _random_request(self, key: bytes, now_us: int) -> tuple[GetRequest | PutRequest, Operation]:
+    def _random_request(self, key: bytes, now_us: int) -> tuple[GetRequest | DataWrite, Operation]:
         """Return a random request, and the register operation that represents it."""
         rng = self.rng
         timeout_ms = 200 + rng.below(800)
@@ -154,9 +154,7 @@ class RegisterClient:
             return get, Operation(READ, None, now_us, None, UNKNOWN, name=name)
         if kind < 0.45:
             return (
-                PutRequest(
-                    BUCKET_REGISTERS, key, timeout_ms=timeout_ms, changes=(Change(changes.ADD, COUNTER, number),)
-                ),
+                ChangeElements(BUCKET_REGISTERS, key, (Change(changes.ADD, COUNTER, number),), timeout_ms=timeout_ms),
                 Operation(ADD, number, now_us, None, UNKNOWN, name=name),
             )
         put = PutRequest(
@@ -171,7 +169,7 @@ class RegisterClient:
             put, operation = replace(put, value=b"", delete=True), replace(operation, value=None)
         elif rng.chance(0.1):
             exchange = Change(changes.EXCHANGE, b"", put.value)
-            return replace(put, value=b"", operation=0, changes=(exchange,)), operation
+            return ChangeElements(put.bucket, put.key, (exchange,), timeout_ms=put.timeout_ms), operation
         if kind < 0.75 and key in self._latest_seen:
             context, value = self._latest_seen[key]
             return replace(put, context=context, condition=IF_UNCHANGED), replace(operation, expected=value)
@@ -203,13 +201,13 @@ class RegisterClient:
             workload.count("register written" if result.done else "register condition not met")
             history[self._operation_index] = self._with_result(operation, result, now_us)
             if not result.done:
-                assert result.before is not None and isinstance(request, PutRequest), "a refusal tells what there was"
+                assert result.before is not None and isinstance(request, DataWrite), "a refusal tells what there was"
                 value = self._remember_found_value(result.before)
                 history.append(replace(history[self._operation_index], kind=READ, value=value, outcome=OK))
                 if _condition_holds(request.condition, operation.expected, value):
                     history.append(_as_failed_condition(history[self._operation_index]))
         else:
-            assert isinstance(request, PutRequest)
+            assert isinstance(request, DataWrite)
             self._on_failure(request, result, history)
             return
         self.schedule_request()
@@ -237,7 +235,7 @@ class RegisterClient:
         self._latest_seen[self._key] = (result.context, value)
         return value
 
-    def _on_failure(self, request: PutRequest, result: Result | None, history: list[Operation]) -> None:
+    def _on_failure(self, request: DataWrite, result: Result | None, history: list[Operation]) -> None:
         """Handle an attempt that failed, or whose outcome is unknown."""
         workload = self._workload
         unknown = result is None or (isinstance(result, Failure) and result.kind == "unknown")

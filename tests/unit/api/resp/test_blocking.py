@@ -7,7 +7,7 @@ import pytest
 
 from quorate.base import limits
 from quorate.base.failure import Failure
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteRequest
 from tests.support.clusters.transaction_cluster import bypass_leaders
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, user
 from tests.support.scenarios.isolated_sessions import Client, Clients
@@ -54,13 +54,13 @@ def on_first_write(
     monkeypatch: pytest.MonkeyPatch,
     then: Callable[[], object],
     *failures: tuple[Failure, bool] | None,
-) -> list[PutRequest]:
+) -> list[WriteRequest]:
     """Call `then` when node 1 begins its next write. Later writes report `failures`, each a pair of the failure and
     whether the write is applied anyway."""
-    node, writes, left = clients.cluster.nodes[1], list[PutRequest](), list(failures)
+    node, writes, left = clients.cluster.nodes[1], list[WriteRequest](), list(failures)
     put = node.put
 
-    def watched(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
+    def watched(request: WriteRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         writes.append(request)
         if len(writes) == 1:
             clients.cluster.world.at(0, then)
@@ -140,9 +140,9 @@ def test_a_rival_client_gets_an_element_once_despite_a_write_in_doubt(
     clients = Clients(3)
     worker, other = clients.client(node), clients.client(node % 3 + 1)
     other.call(*(("ZADD", KEY, 1, "job") if "z" in pop else ("RPUSH", KEY, "job")))
-    put, writes = clients.cluster.nodes[node].put, list[PutRequest]()
+    put, writes = clients.cluster.nodes[node].put, list[WriteRequest]()
 
-    def unreliable(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
+    def unreliable(request: WriteRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         def lose(result: object) -> None:
             other.send(BLOCKING_POPS[pop])
             reply(Failure("unknown", "no quorum"))
@@ -170,10 +170,10 @@ def test_an_element_is_delivered_once_after_a_long_outage(
     clients = Clients(3)
     worker, neighbour, other = clients.client(), clients.client(), clients.client(2)
     other.call("RPUSH", KEY, "job")
-    put, writes = clients.cluster.nodes[1].put, list[PutRequest]()
+    put, writes = clients.cluster.nodes[1].put, list[WriteRequest]()
     failure = Failure("unavailable" if outcome == "unavailable" else "unknown", "no quorum")
 
-    def unreliable(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
+    def unreliable(request: WriteRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         writes.append(request)
         worker.connection.eof_received()
         if len(writes) < lost:
@@ -203,7 +203,7 @@ def test_a_client_gets_its_element_although_the_answer_to_the_write_was_lost(
     worker, node = clients.client(), clients.cluster.nodes[1]
     add_two_elements(worker, "blpop")
 
-    def unknown(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
+    def unknown(request: WriteRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         monkeypatch.undo()
         failure = Failure("unknown", "no quorum")
         node.put(request, lambda _: reply(failure)) if done else reply(failure)
@@ -240,7 +240,7 @@ def test_a_pop_in_doubt_takes_nothing_for_a_departed_client(
     add_two_elements(producer, pop)
     before, node = read_elements(producer, pop), clients.cluster.nodes[1]
 
-    def unknown(request: PutRequest, reply: Callable[[Any], None], gave_up=None) -> None:
+    def unknown(request: WriteRequest, reply: Callable[[Any], None], gave_up=None) -> None:
         monkeypatch.undo()
         worker.connection.eof_received()
         failure = Failure("unknown", "no quorum")

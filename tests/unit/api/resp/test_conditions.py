@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest, WriteEnvelope, WriteRequest
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.support.protocols.resp_session import FakeTransport, Session, command
@@ -142,10 +142,10 @@ def test_conditional_commands_that_wait_for_the_same_key_share_one_write(refused
     store.release()  # Answer the read of the waiting commands.
     sessions[0].scheduler.run()
     assert [session.replies() for session in sessions[1:]] == [[2], [3], [4]]
-    assert sum([isinstance(request, PutRequest) for request in store.requests]) == (5 if refused else 2)
+    assert sum([isinstance(request, WriteEnvelope) for request in store.requests]) == (5 if refused else 2)
 
 
-def reply_when_interrupted(session: Session, change: PutRequest, *arguments: str) -> Any:
+def reply_when_interrupted(session: Session, change: WriteRequest, *arguments: str) -> Any:
     """Return the reply to a command when another client applies `change` between the command's read and write."""
     store = session.store
     store.mode = "held"
@@ -167,7 +167,7 @@ def test_a_concurrent_write_between_a_commands_read_and_its_write_is_detected() 
     assert session.call("GET", "k") == b"bc"
     assert reply_when_interrupted(session, other, "SET", "k", "new", "IFEQ", "bc") is None
     assert reply_when_interrupted(session, other, "SET", "k", "new", "IFNE", "x", "GET") == b"b"
-    number = PutRequest(b"default", b"k", changes=(Change(ADD, COUNTER, 1),))
+    number = ChangeElements(b"default", b"k", (Change(ADD, COUNTER, 1),))
     session.call("SET", "k", "1")
     assert reply_when_interrupted(session, number, "SETRANGE", "k", "1", "0") == 2
     assert session.call("GET", "k") == b"20"
@@ -234,7 +234,7 @@ def test_a_conditional_command_gives_up_if_other_clients_change_the_key_at_every
     session = conflicts_none_session()
     store, put = session.store, session.store.put
 
-    def after_another(request: PutRequest, reply: Any, gave_up=None) -> None:
+    def after_another(request: WriteRequest, reply: Any, gave_up=None) -> None:
         put(PutRequest(b"default", b"k", b"other"), lambda _: None)
         put(request, reply)
 

@@ -5,7 +5,7 @@ import pytest
 
 from quorate.dynamo.quorum.messages import ForwardGet
 from quorate.node.available.leases.messages import TakePrepareReply
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.redis_cluster import RedisCluster, flatten, hold_back, on_key, send, tagged_cluster
 from tests.support.protocols.resp_session import Session
 from tests.support.scenarios.pop_faults import TAKES, faults_of, start_pop_in_doubt

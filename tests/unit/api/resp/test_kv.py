@@ -57,7 +57,18 @@ def test_kv_command_options_are_passed_to_the_store() -> None:
     assert get == GetRequest(b"b", b"k", 1, 250)
     assert isinstance(put, PutRequest)
     assert put.operation != 0
-    assert put == PutRequest(b"b", b"k:x", b"v", "", decode_context(context), 3, 60_000, put.operation, 99, strict=True)
+    assert put == PutRequest(
+        b"b",
+        b"k:x",
+        b"v",
+        "",
+        decode_context(context),
+        w=3,
+        ttl_ms=60_000,
+        operation=put.operation,
+        timeout_ms=99,
+        strict=True,
+    )
 
 
 def test_a_write_whose_condition_is_not_met_returns_the_current_value_and_context() -> None:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteEnvelope
 from tests.support.protocols.resp_session import Session, command
 
 LIMIT_MS = 100
@@ -79,7 +79,7 @@ def test_a_write_without_a_send_time_is_never_refused_as_late(timeout: tuple[Any
     client.clock.monotonic += 3_600_000
     assert client.call("KV.PUT", "k", "v", *timeout)
     request = client.store.requests[-1]
-    assert isinstance(request, PutRequest) and request.timeout_ms == (LIMIT_MS if timeout else 0)
+    assert isinstance(request, WriteEnvelope) and request.timeout_ms == (LIMIT_MS if timeout else 0)
 
 
 @pytest.mark.parametrize("limit", ["100@", "100@-1", "100@x", "@5", "100@5@5", "100@" + "9" * 19])

@@ -15,7 +15,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.interface.membership import Leave
 from quorate.node.available.leases.messages import LeaseEnd
 from quorate.node.common.regions.messages import FarWrite
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import EU, US, RedisCluster, Regions, hold_back, on_key, send, tagged_cluster
 from tests.support.protocols.resp_session import Session

@@ -11,7 +11,7 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.data.rights import Need
 from quorate.dynamo.requests import GetRequest
 from quorate.metadata.users import UserChange
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteEnvelope
 from tests.support.protocols.resp_session import Session, command
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, as_argument, make_password_hash, user
 from tests.unit.api.resp.user_sessions import OPERATOR_COMMANDS, key_commands, session_of
@@ -276,7 +276,7 @@ def test_a_key_name_without_a_valid_bucket_needs_rights_to_the_default_bucket(na
         assert "may not write bucket 'default'" in session.error("SET", name, "v")
         assert "may not read bucket 'default'" in session.error("GET", name)
         assert "may not read bucket 'default'" in session.error("MGET", "carts:a", name)
-    assert [request for request in session.store.requests if isinstance(request, PutRequest | GetRequest)] == []
+    assert [request for request in session.store.requests if isinstance(request, WriteEnvelope | GetRequest)] == []
 
 
 def test_only_an_admin_can_access_a_bucket_version_that_is_being_loaded() -> None:

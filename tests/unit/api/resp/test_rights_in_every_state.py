@@ -13,7 +13,7 @@ from quorate.data.rights import Need
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import ExpiryRequest, KeysRequest
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteEnvelope
 from tests.support.protocols.command_examples import EXAMPLES, SET_UP, example_lines
 from tests.support.protocols.resp_session import Session, command
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER, user
@@ -137,7 +137,7 @@ def test_every_command_is_refused_and_audited_if_the_user_lacks_the_right(
         assert str(reply).startswith("NOPERM"), words
         [denied] = [record.getMessage() for record in caplog.records if record.getMessage().startswith("denied")]
         assert "address=127.0.0.1 " in denied and words[0].lower() in denied, words
-        on_keys = (GetRequest, PutRequest, KeysRequest, ExpiryRequest)
+        on_keys = (GetRequest, WriteEnvelope, KeysRequest, ExpiryRequest)
         assert all(isinstance(one, on_keys) and one.bucket == b"carts" for one in session.store.requests), words
         assert [one for one in session.store.published if one[0] != SCRIPT_CHANNEL] == [], words
 

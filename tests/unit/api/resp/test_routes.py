@@ -5,8 +5,7 @@ from hiredis import ReplyError
 
 from quorate.api.resp.call import ClientCall
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.values.requests import ForwardPut
-from quorate.values.step_types import RunBatch
+from quorate.values.flat_writes import ForwardPut, RunBatch
 from tests.support.clusters.transaction_cluster import TransactionCluster, bypass_leaders
 from tests.support.protocols.command_examples import EXAMPLES, ONE_PUT, PROGRAMS, SET_UP, library
 

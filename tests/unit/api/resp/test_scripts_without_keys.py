@@ -3,8 +3,7 @@
 import pytest
 
 from quorate.api.resp.scripting.sandbox import digest_of
-from quorate.values.requests import ForwardPut
-from quorate.values.step_types import RunBatch
+from quorate.values.flat_writes import ForwardPut, RunBatch
 from tests.support.protocols.cluster_client import ClusterClient
 from tests.unit.api.resp.three_servers import RedisServers
 

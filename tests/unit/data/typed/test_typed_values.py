@@ -21,7 +21,7 @@ from quorate.values.elements.changes import ASSIGN, CLEAR, Change
 from quorate.values.elements.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, encode_score
 from quorate.values.elements.media_types import MEDIA_TYPES
 from quorate.values.expiry.fields import assignments
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from tests.support.project.sampling import examples
 
 ACTOR = 1 << 48
@@ -33,7 +33,7 @@ def make_get_result(kind: bytes, found: dict[bytes, Any]) -> GetResult:
     return GetResult(Context({ACTOR: 7}), [], Collection(tuple(elements), 0, 5 << 16))
 
 
-def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> PutRequest:
+def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> ChangeElements:
     return finished(as_typed_put(PutRequest(b"b", b"k", value, media_type, ttl_ms=ttl_ms), 1_000, uses_consensus=True))
 
 

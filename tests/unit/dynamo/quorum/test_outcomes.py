@@ -16,7 +16,7 @@ from quorate.node.common.regions.messages import FarWrite
 from quorate.replica.retries.recent_operations import GENERATION_ENTRIES_MAX
 from quorate.values.elements.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.requests import FIRST_ATTEMPT, PutRequest
+from quorate.values.requests import FIRST_ATTEMPT, ChangeElements, PutRequest
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.outcome_cluster import (
     KEY,
@@ -483,7 +483,7 @@ def test_a_coordinator_that_stops_cleanly_leaves_no_outcome_unknown(after_ms: in
     cluster = outcome_cluster(4, "siblings")
     first, second, _ = cluster.replicas
     replies: list[PutResult | Failure] = []
-    increment = PutRequest(b"b", KEY, changes=(Change(ADD, COUNTER, 1),))
+    increment = ChangeElements(b"b", KEY, (Change(ADD, COUNTER, 1),))
     for at_ms in range(40):
         for node in (second, cluster.others[0]):
             cluster.world.at(at_ms, partial(cluster.nodes[node].put, increment, replies.append))

@@ -15,11 +15,12 @@ from quorate.replica.new_versions import FirstRound
 from quorate.values.consensus.records import decode_consensus_record, merge_encoded
 from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from tests.support.clusters.conversion_cluster import cluster_with_stalled_plan
 from tests.support.clusters.exchange_cluster import stored_key
 from tests.support.clusters.register_cluster import proposals_to, put, read_values, register_cluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_of
+from tests.support.protocols.writes import make_write
 
 
 def configure_bucket(cluster: SmallCluster, node: int, **changes: str) -> None:
@@ -88,7 +89,7 @@ def test_a_write_delayed_past_a_conversion_to_conflicts_none_is_not_acknowledged
         "it reports for the last time that the bucket is empty",
         step_ms=1,
     )
-    cluster.nodes[first].put(PutRequest(b"b", b"k", **change), answers.append)
+    cluster.nodes[first].put(make_write(b"b", b"k", **change), answers.append)
     cluster.muted = {first}
     cluster.world.run(100)
     request = PutRequest(b"b", b"k", b"new", condition=IF_ABSENT)
@@ -127,7 +128,7 @@ def test_requests_queued_on_a_conflicts_none_key_fail_when_its_bucket_becomes_al
     cluster.world.run(5)
     cluster.nodes[first].put(PutRequest(b"b", b"k", b"3", timeout_ms=2_000), answers.append)
     add = (Change(ADD, COUNTER, 1),)
-    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add, condition=IF_ABSENT, timeout_ms=2_000), answers.append)
+    cluster.nodes[first].put(ChangeElements(b"b", b"k", add, condition=IF_ABSENT, timeout_ms=2_000), answers.append)
     cluster.nodes[first].get(GetRequest(b"b", b"k", timeout_ms=2_000), answers.append)
     configure_bucket(cluster, second, conflicts="lww")
     cluster.world.run(1_000)
@@ -144,7 +145,7 @@ def test_a_write_that_fails_during_a_conversion_names_the_conversion_as_the_caus
     node, answers = cluster.nodes[number], list[Any]()
     cluster.nodes[1].admin.set_bucket(b"b", {"conflicts": "lww"}, lambda result: None)
     while node.view.bucket(b"b").uses_consensus:
-        node.put(PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),)), answers.append)
+        node.put(ChangeElements(b"b", b"k", (Change(ADD, COUNTER, 1),)), answers.append)
         cluster.world.run(1)
     cluster.world.run(3_000)
     causes = {answer.message for answer in answers if isinstance(answer, Failure)}

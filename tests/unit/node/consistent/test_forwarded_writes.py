@@ -15,10 +15,11 @@ from quorate.values.consensus.completions import REPLIES_BYTES_MAX
 from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, EXCHANGE, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER, SET
-from quorate.values.requests import Delivery, ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut
+from quorate.values.requests import ChangeElements, DataWrite, Delivery, PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 
-INCREMENT_REQUEST = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
+INCREMENT_REQUEST = ChangeElements(b"b", b"k", (Change(ADD, COUNTER, 1),))
 
 
 class ForwardingScenario:
@@ -30,7 +31,7 @@ class ForwardingScenario:
         self.proposer, self.second_replica, self.origin = replicas[0], replicas[1], (others or replicas)[-1]
         self.replies: list[Any] = []
 
-    def send(self, request: PutRequest, node: int = 0) -> None:
+    def send(self, request: DataWrite, node: int = 0) -> None:
         self.cluster.nodes[node or self.origin].put(request, self.replies.append)
 
     def fail(self, how: str, after_ms: int) -> None:
@@ -76,11 +77,11 @@ def test_each_forwarded_increment_counts_once_and_gets_its_own_reply(size: int, 
     ("request_", "outcomes"),
     [
         (PutRequest(b"b", b"k", b"new", condition=IF_ABSENT), ()),
-        (PutRequest(b"b", b"k", changes=(Change(ASSIGN, SET + b"m"),)), (ADDED,)),
-        (PutRequest(b"b", b"k", changes=(Change(EXCHANGE, b"", b"new"),)), (None,)),
+        (ChangeElements(b"b", b"k", (Change(ASSIGN, SET + b"m"),)), (ADDED,)),
+        (ChangeElements(b"b", b"k", (Change(EXCHANGE, b"", b"new"),)), (None,)),
     ],
 )
-def test_a_retried_write_does_not_see_its_own_first_attempt(request_: PutRequest, outcomes: Any, after_ms: int) -> None:
+def test_a_retried_write_does_not_see_its_own_first_attempt(request_: DataWrite, outcomes: Any, after_ms: int) -> None:
     scene = ForwardingScenario()
     scene.send(request_)
     scene.fail("kill", after_ms)
@@ -199,7 +200,7 @@ def test_a_retry_has_an_unknown_outcome_if_the_reply_was_too_large_to_store() ->
     scene = ForwardingScenario()
     scene.cluster.put(scene.proposer, b"k", bytes(REPLIES_BYTES_MAX))
     scene.cluster.world.run(2_000)  # The origin has been idle, and so gets no early reply.
-    scene.send(PutRequest(b"b", b"k", changes=(Change(EXCHANGE, b"", b"new"),)))
+    scene.send(ChangeElements(b"b", b"k", (Change(EXCHANGE, b"", b"new"),)))
     scene.fail("kill", 2)
     assert [reply.kind for reply in scene.replies] == ["unknown"]
     assert scene.value() == [b"new"]

@@ -10,6 +10,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.metadata.users import NOTHING
 from quorate.values.consensus.records import is_being_written
 from quorate.values.intent_types import Intent
+from quorate.values.request_parts import with_step
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import Prepare
 from tests.support.clusters.table_cluster import TABLE, Refused, index, item, values
@@ -238,7 +239,7 @@ def test_a_copy_hides_the_write_of_an_open_transaction():
     keys = [b"k%d" % number for number in range(8)]
     for key in keys:
         intent = Intent(7, 1, (b"b", b"primary"), {}, patience_ms=5_000)
-        request = PutRequest(b"b", key, b"uncommitted", step=Prepare(intent))
+        request = with_step(PutRequest(b"b", key, b"uncommitted"), Prepare(intent))
         assert cluster.call(partial(cluster.nodes[1].put, request)).done
     records = cluster.nodes[2].storage.records
     cluster.until(lambda: any(is_being_written(records.read(key)[2]) for key in cluster.held(2)))

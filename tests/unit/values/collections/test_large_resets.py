@@ -6,7 +6,7 @@ from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.dynamo.requests import PutResult
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import HASH
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.outcome_cluster import KEY, execute, outcome_cluster
 
@@ -19,7 +19,7 @@ def with_counters_of_the_second_replica() -> MembershipCluster:
     cluster = outcome_cluster(3, "siblings")
     second = cluster.replicas[1]
     for half in HALVES:
-        request = PutRequest(b"b", KEY, changes=tuple([Change(ADD, field, 50) for field in half]))
+        request = ChangeElements(b"b", KEY, tuple([Change(ADD, field, 50) for field in half]))
         # Send it as a forwarded request, so that the second replica coordinates it.
         done = cluster.call(lambda reply, put=request: cluster.coordinate(second, put, reply, 1_000))
         assert isinstance(done, PutResult)

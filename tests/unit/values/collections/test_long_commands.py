@@ -5,7 +5,6 @@ import gc
 import hiredis
 import msgspec
 import pytest
-from msgspec import msgpack
 
 from quorate._process import collect_young_objects
 from quorate.base.admission.limit import PEER, Limit
@@ -21,7 +20,9 @@ from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.elements.changes import ASSIGN, Change, adopts_tree
 from quorate.values.elements.elements import HASH
-from quorate.values.requests import PutRequest
+from quorate.values.flat_writes import decode_write
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import ChangeElements, PutRequest
 from tests.support.clusters.paged_cluster import (
     both_bucket_kinds,
     client,
@@ -156,9 +157,7 @@ def test_a_transaction_can_rename_large_collections_and_keep_using_them():
     entries = [entry for _, _, one in cluster.sent if isinstance(one, Accept) for entry in one.entries]
     records = [decode_consensus_record(body) for entry in entries for body in entry.records.values()]
     intents = [one.pending.intent.write for one in records if one.pending and one.pending.intent]
-    assert intents and not any(
-        adopts_tree(msgpack.decode(write, type=PutRequest).changes) for write in intents if write
-    )
+    assert intents and not any(adopts_tree(changes_of(decode_write(write))) for write in intents if write)
 
 
 def test_a_large_list_is_not_renamed_into_an_always_writable_bucket():
@@ -236,7 +235,7 @@ def test_the_context_returned_by_a_retried_delete_does_not_cover_members_added_s
     assert isinstance(put_at_coordinator(cluster, 1, delete), PutResult)
     for node in (1, 2, 3):
         changes = tuple([Change(ASSIGN, HASH + b"%d-%d" % (node, number), b"v") for number in range(20)])
-        assert isinstance(put_at_coordinator(cluster, node, PutRequest(b"b", b"k", changes=changes)), PutResult)
+        assert isinstance(put_at_coordinator(cluster, node, ChangeElements(b"b", b"k", changes)), PutResult)
         cluster.world.run(50)
     done = put_at_coordinator(cluster, 1, msgspec.structs.replace(delete, repeated=True))
     assert isinstance(done, PutResult) and isinstance(cluster.delete(1, b"k", done.context), PutResult)

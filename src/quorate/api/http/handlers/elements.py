@@ -26,7 +26,7 @@ from quorate.data.typed import typed_puts
 from quorate.data.types import counters, elements, hashes, sorted_sets
 from quorate.storage.element_types import Elements, ElementValue
 from quorate.values.elements.elements import COUNTER, HASH, SET, SORTED_SET, encode_score, value_of, wrong_type_message
-from quorate.values.requests import AGE_UNKNOWN, PutRequest
+from quorate.values.requests import AGE_UNKNOWN, WriteEnvelope
 
 COLLECTION_TYPES_BY_NAME: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
@@ -99,7 +99,7 @@ async def delete_element(call: Call) -> web.StreamResponse:
 async def _undoes_no_write(call: Call, kind: bytes, wanted: list[ElementValue]) -> bool:
     """True if the retry of a request that leaves the cell with the `wanted` value, or with none, is safe."""
     age_ms = call.options.get("Quorate-Retry-Age", AGE_UNKNOWN)
-    retry = PutRequest(*call.key, repeated=True, age_ms=age_ms)
+    retry = WriteEnvelope(*call.key, repeated=True, age_ms=age_ms)
     name = kind + call.path["cell"]
     return await call.perform(lambda session: typed_puts.may_repeat_element_write(session, retry, name, wanted))
 

@@ -17,7 +17,7 @@ from quorate.data.session import send_write
 from quorate.data.transactions.outbox import PROGRAM_READS, PROGRAM_WRITES, Result, Submission
 from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Sibling
-from quorate.values.requests import PutRequest
+from quorate.values.flat_writes import decode_data_write, encode_write
 from quorate.values.transactions.protocol import LeaderKeys, Publication
 
 GET_MARKER: Final = b"G"
@@ -27,7 +27,6 @@ array header."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_key: Final = msgspec.msgpack.Decoder(Key).decode
-_decode_put: Final = msgspec.msgpack.Decoder(PutRequest).decode
 _decode_siblings: Final = msgspec.msgpack.Decoder(list[Sibling]).decode
 _decode_outcomes: Final = msgspec.msgpack.Decoder(Outcomes).decode
 
@@ -55,7 +54,7 @@ class SentPut(Submission):
     def __init__(self, connection: RespConnection, pending: PendingWrite) -> None:
         request = pending.request
         keys = [(request.bucket, request.key)]
-        super().__init__(connection.presence, keys, PUT_MARKER + _encode(request), PROGRAM_WRITES)
+        super().__init__(connection.presence, keys, PUT_MARKER + encode_write(request), PROGRAM_WRITES)
         self._connection = connection
         self._pending = pending
 
@@ -80,7 +79,7 @@ def run_request(program: bytes, keys: LeaderKeys) -> bytes | None:
         found = keys.get(key)
         keys.count_read(key)
         return _encode(found.siblings) if isinstance(found, GetResult) and found.collection is None else None
-    request: PutRequest = _decode_put(program[1:])
+    request = decode_data_write(program[1:])
     result = keys.put(request)
     if not isinstance(result, PutResult):
         return None

@@ -55,7 +55,7 @@ async def run_overwrites(call: Call, commands: list[list[bytes]]) -> list[bytes]
         if place in errors:
             return errors[place]
         first = parsed[place].steps[0]
-        is_set = isinstance(first, PutRequest) and not first.changes
+        is_set = type(first) is PutRequest
         reply = replies.OK if is_set else replies.integer(changed[place])
         return counted_reply(call, table[commands[place][0].upper()], reply, call.database.clock.monotonic_ms())
 

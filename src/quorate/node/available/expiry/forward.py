@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from quorate.base.admission.limit import Limit
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut, Put
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.interface.store import ExpiryRequest, ExpiryResult
@@ -20,14 +20,14 @@ from quorate.net.messages import PeerMessage
 from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.forward import RepeatById
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteEnvelope
 
 
 class _ExpiryRepeatPolicy(RepeatById):
     """Treats a TTL change as a put without an id, which is never sent twice. The answer has the key's value."""
 
-    def __init__(self, put: Put, as_put: PutRequest, request: ExpiryRequest) -> None:
-        super().__init__(put, as_put)
+    def __init__(self, put: Put[WriteEnvelope], request: ExpiryRequest) -> None:
+        super().__init__(put)
         self.result_kind = GetResult
         self._expiry_request = replace(request, timeout_ms=0)
 
@@ -44,18 +44,18 @@ def forward_expiry(
     def done(result: Any) -> None:
         reply(result if isinstance(result, Failure) else ExpiryResult(result.siblings, result.collection))
 
-    def fail(job: Put) -> None:
+    def fail(job: AnyPut) -> None:
         why = "no replica of this key can be reached. Check `quorate status`"
         reply(node.load.count_failed_put(peers.failure("unavailable", why, list(job.placement.read_replicas))))
 
     def restart(*_: object) -> None:
         node.route_expiry(request, reply, limit)
 
-    as_put = PutRequest(request.bucket, request.key, timeout_ms=request.timeout_ms)
-    put = Put(node.view.bucket(request.bucket), as_put, done, limit)
+    envelope = WriteEnvelope(request.bucket, request.key, timeout_ms=request.timeout_ms)
+    put = Put(node.view.bucket(request.bucket), envelope, done, limit)
     put.timeout_ms = max(1, limit.left_ms())
     targets = reachable_replicas(peers, peers.in_order(put.placement.read_replicas), False)
-    ForwardOperation(node.parts, put, targets, _ExpiryRepeatPolicy(put, as_put, request)).start(fail, restart)
+    ForwardOperation(node.parts, put, targets, _ExpiryRepeatPolicy(put, request)).start(fail, restart)
 
 
 def serve_forwarded_expiry(

@@ -37,12 +37,12 @@ from quorate.node.available.leases.quorum_lease import (
 )
 from quorate.node.available.leases.take_records import TakeRecords
 from quorate.node.common.regions.messages import FarWrite
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges, WaitingRequest
 from quorate.replica.lease_table import HOLD_MS, TAKE
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.takes import TakeRecord
 from quorate.values.leased_writes import may_read_and_reset
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 LEASE_SHARING_MS: Final = 100
 """After a lease is acquired, further commands for the same key can share it for this long."""
@@ -210,12 +210,12 @@ class FirstRegion:
         self.sessions: dict[bytes, FirstRegionSession] = {}
         """The sessions in use, by storage key."""
         self._node = grantor.node
-        self._waiting_by_key: dict[bytes, list[WaitingRequest]] = {}
+        self._waiting_by_key: dict[bytes, list[WaitingChanges]] = {}
 
-    def submit(self, key: bytes, request: PutRequest, w: int, limit: Limit, reply: Callable[..., None]) -> None:
+    def submit(self, key: bytes, request: ChangeElements, w: int, limit: Limit, reply: Callable[..., None]) -> None:
         self.add(key, WaitingRequest(self._node.parts, request, w, limit, reply))
 
-    def add(self, key: bytes, one: WaitingRequest) -> None:
+    def add(self, key: bytes, one: WaitingChanges) -> None:
         """Queue a request for the key's lease. The request must not have written anything yet."""
         is_first = key not in self._waiting_by_key
         if not is_first and len(self._waiting_by_key[key]) >= CHANGES_WAITING_MAX:
@@ -247,7 +247,7 @@ class FirstRegion:
     async def _serve_in_session(self, key: bytes, session: FirstRegionSession, was_slow: bool) -> None:
         ports = self._node.ports
         closes_ms = ports.clock.monotonic_ms() + LEASE_SHARING_MS
-        written: list[WaitingRequest] = []
+        written: list[WaitingChanges] = []
         session.use_for_writes(True)
         while True:
             requests, self._waiting_by_key[key] = [one for one in self._waiting_by_key[key] if not one.answered], []
@@ -267,7 +267,7 @@ class FirstRegion:
         for one in served:
             one.answer(one.outcome if lasted else LEASE_LOST_FAILURE)
 
-    def _run_in_region(self, key: bytes, one: WaitingRequest, done: Callable[[None], None]) -> None:
+    def _run_in_region(self, key: bytes, one: WaitingChanges, done: Callable[[None], None]) -> None:
         """Run the request in this region. If it fails or removes no data, answer it without waiting for the key to be
         copied to the first region.
         """
@@ -281,7 +281,7 @@ class FirstRegion:
         one.begun = True
         self._node.queues.submit(key, one.request, one.w, one.limit, on_result, has_first_region_lease=True)
 
-    def _left_ms(self, requests: list[WaitingRequest]) -> int:
+    def _left_ms(self, requests: list[WaitingChanges]) -> int:
         return max(1, int(max([one.limit.ends_ms for one in requests]) - self._node.ports.clock.monotonic_ms()))
 
 

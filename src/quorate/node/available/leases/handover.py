@@ -20,14 +20,14 @@ from quorate.node.available.leases.lease_rules import Refusal
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, QuorumLease, region_replicas, take_replicas
 from quorate.node.available.leases.service import Leases
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.values.crdt.taken_versions import TakeTracker, take_record_of
 from quorate.values.crdt.takes import Take, TakeRecord
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import EXCHANGE, guards_whole_key
 from quorate.values.leased_writes import is_part_of_move, takes_data
 from quorate.values.pages.incremental_write import IncrementalWrite
-from quorate.values.requests import OriginNode
+from quorate.values.requests import CommitHeld, OriginNode
 
 PREPARES_MAX: Final = 3
 """The most prepares that the coordinator sends for one request. Each announces the data that the request will remove.
@@ -53,8 +53,8 @@ class Handover:
         self._first_region_session = leases.first_region.sessions.get(key)
         self.prepares = Prepares(leases, key)
         self._take_tracker: TakeTracker | None = None
-        self._takes_by_request: dict[WaitingRequest, Take] = {}
-        self._vague_requests: list[WaitingRequest] = []
+        self._takes_by_request: dict[WaitingChanges, Take] = {}
+        self._vague_requests: list[WaitingChanges] = []
         self._has_dropped_request = False
         """True if a request was dropped from the write, and its prepare may already have been sent.
         """
@@ -68,7 +68,7 @@ class Handover:
         write: ElementWrite,
         record: Record | None,
         incremental: IncrementalWrite | None,
-        requests: Sequence[WaitingRequest],
+        requests: Sequence[WaitingChanges],
     ) -> None:
         """Start tracking which versions of `record` the requests remove. Call this before applying them to `write`."""
         self._has_dropped_request = self.prepares.covers_dropped_request(requests)
@@ -77,7 +77,7 @@ class Handover:
                 write.event, record, incremental.spans if incremental and write.precomputed else None
             )
 
-    def allows(self, requests: Sequence[WaitingRequest]) -> bool:
+    def allows(self, requests: Sequence[WaitingChanges]) -> bool:
         """True if the write may be stored now. If not, the caller must first announce the data to be removed, with
         `Prepares.send`.
         """
@@ -87,7 +87,7 @@ class Handover:
             self._lease.is_in_doubt = self.prepares.has_undelivered_data(())
         return is_allowed
 
-    async def end(self, requests: list[WaitingRequest], timeout_ms: int) -> None:
+    async def end(self, requests: list[WaitingChanges], timeout_ms: int) -> None:
         """Store any required take records after the write. If that fails, those requests end as unknown."""
         self._record_takes(requests)
         node, is_in_doubt = self._leases.node, self.prepares.has_undelivered_data(requests)
@@ -96,7 +96,7 @@ class Handover:
         if self._first_region_session is not None:
             self._first_region_session.is_in_doubt |= is_in_doubt
         placement = node.view.placement_of(self._key)
-        sides, due = list(region_replicas(placement)), dict[WaitingRequest, TakeRecord]()
+        sides, due = list(region_replicas(placement)), dict[WaitingChanges, TakeRecord]()
         for one in requests:
             here, first = self._take_records_needed(one)
             take_record = self._take_record(one) if here or first else None
@@ -112,16 +112,16 @@ class Handover:
             for one in due:
                 one.outcome = LEASE_LOST_FAILURE
 
-    def _record_takes(self, requests: Sequence[WaitingRequest]) -> None:
+    def _record_takes(self, requests: Sequence[WaitingChanges]) -> None:
         tracker, self._take_tracker = self._take_tracker, None
         for one in requests:
             if tracker is not None and type(one.outcome) is tuple:
                 self._takes_by_request[one], is_vague = tracker.next(one.request.changes, one.outcome)
                 # The changes of a batch that replaces its key do not show which values its client gets.
-                is_vague = is_vague or (one.request.batch is not None and guards_whole_key(one.request.changes[0]))
+                is_vague = is_vague or (type(one.request) is CommitHeld and guards_whole_key(one.request.changes[0]))
                 self._vague_requests += [one] * is_vague
 
-    def _take_record(self, one: WaitingRequest) -> TakeRecord | None:
+    def _take_record(self, one: WaitingChanges) -> TakeRecord | None:
         take_record = (
             take_record_of(self._takes_by_request[one], one in self._vague_requests)
             if one in self._takes_by_request
@@ -129,7 +129,7 @@ class Handover:
         )
         return None if take_record is None else replace(take_record, origin_node=one.request.origin_node)
 
-    def _take_records_needed(self, one: WaitingRequest) -> tuple[bool, bool]:
+    def _take_records_needed(self, one: WaitingChanges) -> tuple[bool, bool]:
         """Return two flags: whether the request needs a take record in this region, and whether it needs one in
         the key's first region."""
         leases, changes = self._leases, one.request.changes
@@ -154,9 +154,9 @@ class Prepares:
         self._sent_by_origin: dict[OriginNode, _PlannedTake] = {}
         self._accepted_by_origin: dict[OriginNode, _PlannedTake] = {}
         self._prepare_counts: dict[OriginNode, int] = {}
-        self._due_prepares: dict[OriginNode, tuple[WaitingRequest, _PlannedTake]] = {}
+        self._due_prepares: dict[OriginNode, tuple[WaitingChanges, _PlannedTake]] = {}
 
-    def allow(self, requests: Sequence[WaitingRequest], takes: Mapping[WaitingRequest, Take]) -> bool:
+    def allow(self, requests: Sequence[WaitingChanges], takes: Mapping[WaitingChanges, Take]) -> bool:
         """True if each request's origin node has accepted a prepare for exactly the data that the request removes.
         Otherwise the caller must call `send`."""
         for one in requests:
@@ -181,13 +181,13 @@ class Prepares:
         """True if some prepares must still be sent before the write may be stored."""
         return bool(self._due_prepares)
 
-    def covers_dropped_request(self, requests: Sequence[WaitingRequest]) -> bool:
+    def covers_dropped_request(self, requests: Sequence[WaitingChanges]) -> bool:
         """True if a prepare may have been sent for a request that is no longer among `requests`."""
         return bool(self._sent_by_origin) and not self._sent_by_origin.keys() <= {
             one.request.origin_node for one in requests
         }
 
-    def has_undelivered_data(self, done: Sequence[WaitingRequest]) -> bool:
+    def has_undelivered_data(self, done: Sequence[WaitingChanges]) -> bool:
         """True if some data that was announced for removal may not have reached its client. That is the case if its
         request is not among the finished requests `done`, or ended with another outcome.
         """
@@ -235,7 +235,7 @@ class Prepares:
         return take_replicas(self._node.view.placement_of(self._key))
 
 
-def _removes_data(one: WaitingRequest) -> bool:
+def _removes_data(one: WaitingChanges) -> bool:
     """True if the request removes data. Even a GETDEL that returns nothing may remove data: an expired value."""
     changes = one.request.changes
     return takes_data(changes) and type(one.outcome) is tuple and (changes[0].action == EXCHANGE or any(one.outcome))

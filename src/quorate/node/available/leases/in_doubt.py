@@ -23,7 +23,7 @@ from quorate.node.available.leases.take_records import TakeRecords, TakeRecordsL
 from quorate.node.common.context import NodeContext
 from quorate.values.crdt.takes import Take, TakeRecord, is_known, removal_of, rivals_of, unclaimed_share_of
 from quorate.values.elements.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change
-from quorate.values.requests import OriginNode, PutRequest
+from quorate.values.requests import ChangeElements, OriginNode
 
 _RETRY_PAUSE_MS: Final = 20
 _RETRY_PAUSE_MAX_MS: Final = 500
@@ -53,7 +53,7 @@ class TakeAttempt:
     """One attempt at a pop or GETDEL, at its origin node. `since_ms` is when the attempt began, and `ring` is the ring
     at that time."""
 
-    request: PutRequest
+    request: ChangeElements
     has_left: HasClientLeft
     since_ms: float
     ring: StagedRing
@@ -165,5 +165,5 @@ class InDoubtTake:
         return isinstance(result, PutResult) and bool(result.outcomes[0])
 
     def _send_put(self, changes: tuple[Change, ...]) -> Wait[PutResult | Failure]:
-        request = PutRequest(self._request.bucket, self._request.key, changes=changes, origin_node=self._origin)
+        request = ChangeElements(self._request.bucket, self._request.key, changes, origin_node=self._origin)
         return Wait(partial(self._node.put, request))

@@ -15,11 +15,11 @@ from quorate.base.failure import Failure
 from quorate.dynamo.ring.view import Placement
 from quorate.node.available.leases.quorum_lease import no_majority_failure
 from quorate.node.common.context import NodeContext
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.values.elements.changes import CLEAR, EXCHANGE, LOCK_SOURCE, PATCH, REQUIRE_UNCHANGED, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.leased_writes import depends_on_condition, may_read_and_reset, needs_lease, takes_data
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 
 _NO_MAJORITY_TEXT: Final = (
     "editing a string in an lww bucket needs a majority of its replicas, and nothing was written. Check `quorate "
@@ -30,17 +30,17 @@ _CONDITION_TEXT: Final = (
     "was written: try again later, or write without the condition, as in a plain ZADD or COPY with REPLACE"
 )
 
-Refusal = tuple[list[WaitingRequest], Failure]
+Refusal = tuple[list[WaitingChanges], Failure]
 """The requests to drop from a write, and their error."""
 
 
-def refusal_without_lease(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
+def refusal_without_lease(node: NodeContext, requests: list[WaitingChanges], failure: Failure) -> Refusal | None:
     """Return the requests to refuse if a majority of replicas is reachable, but has not granted the lease."""
     refused = [one for one in requests if needs_lease(one.request.changes)]
     return (refused, node.load.count_failed_put(failure)) if refused else None
 
 
-def takes_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+def takes_without_majority(node: NodeContext, key: bytes, requests: list[WaitingChanges]) -> Refusal | None:
     """The pops, GETDELs and moves to refuse if no majority has granted the lease or answered the read."""
     refused = [one for one in requests if _needs_majority(one.request)]
     if not refused:
@@ -49,7 +49,7 @@ def takes_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     return refused, node.load.count_failed_put(failure)
 
 
-def conditions_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+def conditions_without_majority(node: NodeContext, key: bytes, requests: list[WaitingChanges]) -> Refusal | None:
     """The conditional writes to refuse if no majority has granted the lease or answered the read."""
     refused = [one for one in requests if depends_on_condition(one.request.changes)]
     if not refused:
@@ -58,7 +58,7 @@ def conditions_without_majority(node: NodeContext, key: bytes, requests: list[Wa
     return refused, node.load.count_failed_put(failure)
 
 
-def edits_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
+def edits_without_majority(node: NodeContext, key: bytes, requests: list[WaitingChanges]) -> Refusal | None:
     """The string edits to refuse without a majority, because last-write-wins could silently discard one of two
     edits."""
     bucket, peers = node.view.bucket_of(key), node.peers
@@ -69,9 +69,9 @@ def edits_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     return refused, node.load.count_failed_put(peers.failure("unavailable", _NO_MAJORITY_TEXT, missing))
 
 
-def refused_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
+def refused_resets(placement: Placement, requests: list[WaitingChanges], lacks_majority: bool) -> list[WaitingChanges]:
     """The counter GETSETs to drop from the write, because they lack a majority or the cross-region lease."""
-    barred: list[WaitingRequest] = []
+    barred: list[WaitingChanges] = []
     for one in requests:
         changes = one.request.changes
         if type(one.outcome) is not tuple:
@@ -89,7 +89,7 @@ def _edits_string(first: Change) -> bool:
     return first.action == PATCH or (first.action == REQUIRE_UNCHANGED and first.name == COUNTER)
 
 
-def _needs_majority(request: PutRequest) -> bool:
+def _needs_majority(request: ChangeElements) -> bool:
     """True for a pop, GETDEL or move. Also true for a conditional write that puts a popped member back, because a stale
     read could make its condition fail."""
     changes = request.changes

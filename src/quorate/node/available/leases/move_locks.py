@@ -16,7 +16,7 @@ the request instead, the coordinator would seem slow, and other nodes would choo
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeGuard
 
 from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.errors import CallerError, StorageError
@@ -53,11 +53,19 @@ from quorate.values.elements.changes import (
     keeps_expiry,
 )
 from quorate.values.elements.elements import EXPIRY
+from quorate.values.flat_writes import ForwardPut, flatten
 from quorate.values.key_transactions import CommitNeed
 from quorate.values.leased_writes import may_read_and_reset, takes_data
 from quorate.values.pages.layout import ELEMENT_BYTES, is_paged, paged_in
 from quorate.values.pages.selections import count_foreign_shards
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.requests import (
+    ChangeElements,
+    CommitHeld,
+    FetchAndHold,
+    MergingWrite,
+    WriteEnvelope,
+    WriteRequest,
+)
 from quorate.values.versions.contexts import context_of
 
 LOCK_HOLD_MS: Final = 1_000
@@ -80,44 +88,44 @@ _NO_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
 """The reply to a release if the lock was not found, or its lease was lost."""
 
 
-def is_lock_request(request: object) -> bool:
-    if not isinstance(request, PutRequest) or not request.changes:
-        return False
-    return request.changes[0].action in LOCK_ACTIONS
+def is_lock_request(request: WriteRequest) -> TypeGuard[ChangeElements]:
+    return type(request) is ChangeElements and request.changes[0].action in LOCK_ACTIONS
 
 
-def needs_one_coordinator(request: PutRequest) -> bool:
+def needs_one_coordinator(request: MergingWrite) -> bool:
     """True if `request` must go to the key's first usable replica, even if it has just returned, or is catching up.
 
     Nodes disagree on that for a moment, so avoiding such a replica would give the key two coordinators. These would
     wait for each other's leases, and a write could reach the coordinator that does not have its lock.
     """
+    if type(request) is FetchAndHold:
+        return True
     changes = request.changes
-    if not changes:
-        return False
     if changes[0].action in (POP, REQUIRE_ABSENT, REQUIRE_TYPE, REQUIRE_CONTINUED):
         return True
     return request.lock_token != 0 or keeps_expiry(changes) or is_lock_request(request)
 
 
-def first_region_extra_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
+def first_region_extra_ms(node: NodeContext, request: MergingWrite, placement: Placement) -> int:
     """Return how much longer the timeout must be if the request may need a lease from another region
     (`node.available.leases.first_region`).
     """
-    changes = request.changes
-    if not (placement.first_sides and changes):
+    if not placement.first_sides or type(request) is FetchAndHold:
         return 0
-    is_exclusive_batch = request.batch is not None and request.batch.need is CommitNeed.FIRST_REGION
-    if not (is_exclusive_batch or takes_data(changes) or may_read_and_reset(changes) or is_lock_request(request)):
+    changes = request.changes
+    is_exclusive_commit = type(request) is CommitHeld and request.need is CommitNeed.FIRST_REGION
+    if not (is_exclusive_commit or takes_data(changes) or may_read_and_reset(changes) or is_lock_request(request)):
         return 0
     return int(FIRST_REGION_ROUND_TRIPS * node.peers.patience_ms(placement.all_replicas))
 
 
-def may_wait(request: PutRequest) -> bool:
-    """True if a move lock can make `request` wait. `request.changes` must not be empty."""
+def may_wait(request: WriteRequest) -> bool:
+    """True if a move lock can make `request` wait."""
+    if not isinstance(request, ChangeElements):
+        return type(request) is FetchAndHold
     first = request.changes[0]
     waits = first.action in (LOCK_SOURCE, LOCK_TARGET, EXCHANGE, REMOVE, POP, PATCH) or first.action in GUARDS
-    return (waits or first.name == EXPIRY) and request.step is None
+    return waits or first.name == EXPIRY
 
 
 class _MoveLock:
@@ -175,14 +183,14 @@ class MoveLocks:
         self._locks: dict[bytes, _MoveLock] = {}
         """The locks by storage key, oldest first."""
 
-    def with_lock_retries(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply:
+    def with_lock_retries(self, request: WriteRequest, limit: Limit, reply: PutReply) -> PutReply:
         """Wrap `reply` so that a request that meets a lock is retried, and a request to unlock that finds no lock is
         sent to all replicas. Runs on the node that the client is connected to."""
         if may_wait(request):
             return self._with_retries(request, limit, reply)
-        return self._with_release_on_all_replicas(request, reply) if request.changes[0].action == RELEASE else reply
+        return self._with_release_on_all_replicas(request, reply) if _is_release(request) else reply
 
-    def _with_retries(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply:
+    def _with_retries(self, request: WriteRequest, limit: Limit, reply: PutReply) -> PutReply:
         """Wrap `reply` so that the request is retried as long as the coordinator answers `_MUST_WAIT_RESULT`."""
         ports = self._node.ports
 
@@ -200,7 +208,7 @@ class MoveLocks:
 
         return on_result
 
-    def _with_release_on_all_replicas(self, request: PutRequest, reply: PutReply) -> PutReply:
+    def _with_release_on_all_replicas(self, request: ChangeElements, reply: PutReply) -> PutReply:
         """Wrap the `reply` of a request to unlock, so that all replicas are asked if the lock is not found. The key's
         coordinator may have changed since the key was locked."""
         node = self._node
@@ -219,7 +227,9 @@ class MoveLocks:
             if key in self._locks and self._locks[key].token == request.changes[0].value:
                 self.handle_if_lock_related(key, request, bucket.w, Limit(node.ports.clock, CLIENT, LEASE_MS), reply)
             else:
-                release = partial(ForwardPut, remaining_ms=LEASE_MS, ring_version=view.version, request=request)
+                release = partial(
+                    ForwardPut, remaining_ms=LEASE_MS, ring_version=view.version, request=flatten(request)
+                )
                 ask(node.peers, placement.other_read_replicas, release, LEASE_MS, on_answers)
 
         return on_result
@@ -234,24 +244,23 @@ class MoveLocks:
         newest = next(reversed(self._locks.values()), None)
         return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
-    def admit(self, put: Put, request: PutRequest) -> bool:
+    def admit(self, put: Put[WriteRequest]) -> bool:
         """True if the caller should go on with the write. False if the request has been handled here, because it locks
         or unlocks its key, or conflicts with a lock.
         """
-        if self.handle_if_lock_related(put.key, request, put.w, put.limit, put.reply):
+        if self.handle_if_lock_related(put.key, put.request, put.w, put.limit, put.reply):
             return False
-        if request.lock_token:
+        if put.request.lock_token:
             put.reply = self.extend_during_write(put.key, put.timeout_ms, put.reply)
         return True
 
-    def handle_if_lock_related(self, key: bytes, request: PutRequest, w: int, limit: Limit, reply: PutReply) -> bool:
+    def handle_if_lock_related(self, key: bytes, request: WriteRequest, w: int, limit: Limit, reply: PutReply) -> bool:
         """Handle `request` if it takes, releases or conflicts with a lock. Returns False if the caller should write it
         as usual.
         """
-        change = request.changes[0]
         lock = self._locks.get(key)
-        is_held = lock is not None and is_lock_request(request) and lock.token == change.value
-        if change.action == RELEASE:
+        is_held = lock is not None and is_lock_request(request) and lock.token == request.changes[0].value
+        if _is_release(request):
             if is_held:
                 ending = self._locks.pop(key).end(confirmation_wait_ms(self._node, [limit]))
                 run(ending, lambda lasted: reply(_YES_RESULT if lasted else _NO_RESULT))
@@ -284,7 +293,7 @@ class MoveLocks:
         lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + timeout_ms
         return on_result
 
-    def _grant_lock(self, key: bytes, request: PutRequest, w: int, limit: Limit, reply: PutReply) -> None:
+    def _grant_lock(self, key: bytes, request: ChangeElements, w: int, limit: Limit, reply: PutReply) -> None:
         node = self._node
         change = request.changes[0]
         now_ms = node.ports.clock.monotonic_ms()
@@ -299,7 +308,7 @@ class MoveLocks:
             return
         self._drop_lock(key)  # Replace the lock of an earlier attempt.
         lock = self._locks[key] = _MoveLock(self._first_region, key, change, now_ms)
-        queued_request = PutRequest(request.bucket, request.key, changes=(change,))
+        queued_request = ChangeElements(request.bucket, request.key, (change,))
 
         def left_ms() -> int:
             return max(1, limit.left_ms())
@@ -364,11 +373,15 @@ class MoveLocks:
         return None
 
 
-def _conflicts_with_lock(request: PutRequest, lock: _MoveLock) -> bool:
+def _is_release(request: WriteRequest) -> TypeGuard[ChangeElements]:
+    return type(request) is ChangeElements and request.changes[0].action == RELEASE
+
+
+def _conflicts_with_lock(request: WriteRequest, lock: _MoveLock) -> bool:
     return is_lock_request(request) or (lock.is_source and may_wait(request) and not _is_repeat(request))
 
 
-def _is_repeat(request: PutRequest) -> bool:
+def _is_repeat(request: WriteEnvelope) -> bool:
     """True if `request` is a retry of a write that may already be applied. It must not wait for a lock, because it
     would then be sent again as a new write."""
     return request.repeated or (request.delivery is not None and request.delivery.attempt > 0)

@@ -32,7 +32,7 @@ from quorate.node.common.context import NodeContext
 from quorate.values.elements.changes import EXCHANGE, Change
 from quorate.values.elements.elements import decode_score
 from quorate.values.leased_writes import takes_data
-from quorate.values.requests import OriginNode, PutRequest
+from quorate.values.requests import ChangeElements, OriginNode
 
 _RETRY_PAUSE_MS: Final = 10
 _NOTHING_REMOVED_TEXT: Final = "the command timed out, and nothing was removed; try again"
@@ -58,7 +58,9 @@ class PendingTakes:
         dispatch = node.peers.dispatch
         dispatch.register({TakePrepare: self._on_prepare, TakePrepareReply: dispatch.on_reply})
 
-    def guard_pop(self, request: PutRequest, reply: PutReply, has_left: HasClientLeft) -> tuple[PutRequest, PutReply]:
+    def guard_pop(
+        self, request: ChangeElements, reply: PutReply, has_left: HasClientLeft
+    ) -> tuple[ChangeElements, PutReply]:
         """Register `has_left` for a pop or GETDEL, so that nothing is taken after its client disconnects.
 
         The returned request carries an id in `origin_node`. For each attempt, `open` uses that id to look up
@@ -75,7 +77,7 @@ class PendingTakes:
 
         return replace(request, origin_node=ticket), close
 
-    def open(self, asked: PutRequest, reply: PutReply, limit: Limit) -> tuple[PutRequest, PutReply]:
+    def open(self, asked: ChangeElements, reply: PutReply, limit: Limit) -> tuple[ChangeElements, PutReply]:
         """Begin an attempt at a pop or GETDEL, unless the request `asked` already belongs to one. Returns the request
         with the attempt's id, and a `reply` that tries to resolve an unknown outcome."""
         if asked.origin_node in self._attempts or not self._needs_prepare(asked):
@@ -100,7 +102,7 @@ class PendingTakes:
         return request, close
 
     async def _recover_failed_attempt(
-        self, attempt: TakeAttempt, failure: Failure, asked: PutRequest, limit: Limit
+        self, attempt: TakeAttempt, failure: Failure, asked: ChangeElements, limit: Limit
     ) -> PutResult | Failure:
         """Handle a failed attempt whose outcome may be unknown. If the coordinator has announced no data to remove,
         retry the request. Otherwise find out which data it removed.
@@ -123,14 +125,14 @@ class PendingTakes:
             return replace(result, taken=_taken_data(asked.changes, prepared.outcomes))
         return result
 
-    def _needs_prepare(self, request: PutRequest) -> bool:
+    def _needs_prepare(self, request: ChangeElements) -> bool:
         return takes_data(request.changes) and not self._node.view.bucket(request.bucket).uses_consensus
 
     def _new_attempt_id(self) -> OriginNode:
         self._last_attempt_number += 1
         return OriginNode(self._node.ports.number, self._node.storage.epochs.born, self._last_attempt_number)
 
-    def can_resolve(self, request: PutRequest) -> bool:
+    def can_resolve(self, request: ChangeElements) -> bool:
         """True if this node can learn the outcome of `request` without its coordinator."""
         return request.origin_node in self._attempts and takes_data(request.changes)
 

@@ -21,7 +21,7 @@ from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from quorate.values.versions.write_rules import WriteRules
 
 _MEMBERS_PER_RECORD_MAX: Final = 1_000
@@ -38,7 +38,7 @@ class Requeuer:
         self._node = node
         self._requeues_in_flight = 0
 
-    async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
+    async def put(self, key: bytes, request: ChangeElements) -> PutResult | Failure:
         """Put back the members in `request.changes`, whose last entry may set the TTL. The result carries no outcomes
         for the individual changes."""
         changes, clock = request.changes, self._node.ports.clock
@@ -62,7 +62,7 @@ class Requeuer:
                 del kept[key]
         return PutResult(EMPTY_CONTEXT, 0)
 
-    async def _put_part(self, key: bytes, request: PutRequest, began_ms: float) -> bool:
+    async def _put_part(self, key: bytes, request: ChangeElements, began_ms: float) -> bool:
         view, body = self._node.view, b""
         while view.serves and not (view.bucket_of(key).uses_consensus or view.is_retired(key)):
             body = body or self._encode_record(request)
@@ -85,7 +85,7 @@ class Requeuer:
         )
         return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
 
-    def _encode_record(self, request: PutRequest) -> bytes:
+    def _encode_record(self, request: ChangeElements) -> bytes:
         """Encode the members as a record by a new actor. Empty if the node cannot create an actor yet."""
         node = self._node
         try:

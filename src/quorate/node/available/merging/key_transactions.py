@@ -13,12 +13,12 @@ ways to run each batch.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final, TypeGuard
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.requests import GetResult, PutResult
@@ -29,15 +29,16 @@ from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, witnesses_for
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.path import Path
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges, WaitingRequest
 from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.elements.changes import CLEAR, DELETE, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
-from quorate.values.key_transactions import CommitNeed, KeyTransactionStep, state_of
+from quorate.values.key_transactions import CommitNeed, state_of
 from quorate.values.plain.results import get_result
+from quorate.values.request_parts import uses_hold
+from quorate.values.requests import CommitHeld, FetchAndHold
 from quorate.values.versions.write_rules import WriteRules
 
 _NO_MAJORITY_TEXT: Final = (
@@ -52,6 +53,10 @@ def _shown(node: NodeContext, key: bytes, record: Record | None) -> GetResult:
     return get_result(record, key_hash(key), node.ports.clock.wall_ms())
 
 
+def _is_commit(one: WaitingRequest) -> TypeGuard[WaitingRequest[CommitHeld]]:
+    return type(one.request) is CommitHeld
+
+
 class _Hold:
     def __init__(self, token: int, release_queue: Done) -> None:
         self.token = token
@@ -61,32 +66,31 @@ class _Hold:
 class KeyTransactions:
     """Serves the requests of batches, and holds a key's queue between them."""
 
-    def __init__(self, path: Path, leases: Leases) -> None:
+    def __init__(self, path: Path[Any], leases: Leases) -> None:
         self.path: Final = path
         self.leases: Final = leases
         self._node: Final = leases.node
         self._holds: Final[dict[bytes, _Hold]] = {}
 
-    def submit(self, put: Put, step: KeyTransactionStep) -> None:
+    def submit(self, put: AnyPut, request: FetchAndHold | CommitHeld) -> None:
         node = self._node
         key = put.key
         hold = self._holds.get(key)
-        if hold is not None and hold.token != step.token:
+        if hold is not None and hold.token != request.token:
             hold = None
-        if step.need is CommitNeed.FIRST_REGION and put.placement.first_sides:
+        if type(request) is CommitHeld and request.need is CommitNeed.FIRST_REGION and put.placement.first_sides:
             if hold is not None:
                 self._release(key, hold)
-            self.leases.first_region.submit(key, request_of(put), put.w, put.limit, put.reply)
+            self.leases.first_region.submit(key, request, put.w, put.limit, put.reply)
         elif hold is None:
-            node.queues.submit(key, put.request, put.w, put.limit, put.reply)
+            node.queues.submit(key, request, put.w, put.limit, put.reply)
         else:
             del self._holds[key]
-            one = WaitingRequest(node.parts, put.request, put.w, put.limit, put.reply)
-            self.serve(key, one, hold.release_queue)
+            self.serve(key, WaitingRequest(node.parts, request, put.w, put.limit, put.reply), hold.release_queue)
 
     def serve(self, key: bytes, one: WaitingRequest, release_queue: Done) -> None:
-        """Serve a request whose turn in the key's queue has come."""
-        if one.request.batch.read is not None:
+        """Serve a `FetchAndHold` or `CommitHeld` whose turn in the key's queue has come."""
+        if _is_commit(one):
             _Commit(self, key, one, release_queue).advance()
             return
         try:
@@ -96,9 +100,10 @@ class KeyTransactions:
         self.hold_and_answer(key, one, _shown(self._node, key, record), release_queue)
 
     def hold_and_answer(self, key: bytes, one: WaitingRequest, found: GetResult, release_queue: Done) -> None:
-        step: KeyTransactionStep = one.request.batch
-        hold = self._holds[key] = _Hold(step.token, release_queue)
-        self._node.ports.scheduler.call_later(0 if one.answered else step.hold_ms, partial(self._release, key, hold))
+        request = one.request
+        assert uses_hold(request)
+        hold = self._holds[key] = _Hold(request.token, release_queue)
+        self._node.ports.scheduler.call_later(0 if one.answered else request.hold_ms, partial(self._release, key, hold))
         one.answer(PutResult(EMPTY_CONTEXT, 0, (), False, found))
 
     def _release(self, key: bytes, hold: _Hold) -> None:
@@ -110,10 +115,10 @@ class KeyTransactions:
 class _Commit(ElementOperation):
     """Applies the changes of a batch, if the key is as the batch has read it."""
 
-    def __init__(self, batches: KeyTransactions, key: bytes, one: WaitingRequest, done: Done) -> None:
+    def __init__(self, batches: KeyTransactions, key: bytes, one: WaitingRequest[CommitHeld], done: Done) -> None:
         super().__init__(batches.path, batches.leases, key, [one], done)
         self._batches = batches
-        self._step: KeyTransactionStep = one.request.batch
+        self._commit: Final = one.request
         self._changed_key: GetResult | None = None
         """The key's current value, if it differs from what the batch has read."""
 
@@ -122,7 +127,7 @@ class _Commit(ElementOperation):
     ) -> tuple[Record | None, int]:
         record = found.record
         shown = _shown(self._node, self._key, record)
-        if state_of(shown) != self._step.read:
+        if state_of(shown) != self._commit.read:
             self._changed_key = shown
             return None, 0
         changes = self._changes[0]
@@ -143,25 +148,25 @@ class _Commit(ElementOperation):
 
     def _go_on_without_majority(self) -> None:
         self._lacks_majority = True
-        if self._step.need is not CommitNeed.QUORUM and self._requests:
+        if self._commit.need is not CommitNeed.QUORUM and self._requests:
             node = self._node
             failure = node.peers.no_majority(_NO_MAJORITY_TEXT, node.view.placement_of(self._key).read_replicas)
             self._fail_requests(node.load.count_failed_put(failure))
 
-    def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
+    def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingChanges]:
         node = self._node
         one = self._requests[0]
         witnesses = witnesses_for(node, one.request, bucket, placement, self._key, one.w)
         return [one] if are_out_of_reach(node, witnesses, placement) else []
 
-    def _is_unconfirmed(self, one: WaitingRequest) -> bool:
-        step = self._step
-        if not step.needs_replica or self._changed_key is not None:  # A rerun on the current value may need less.
+    def _is_unconfirmed(self, one: WaitingChanges) -> bool:
+        commit = self._commit
+        if not commit.needs_replica or self._changed_key is not None:  # A rerun on the current value may need less.
             return False
-        is_absent = step.read is not None and step.read.expiry_ms is None
+        is_absent = commit.read.expiry_ms is None
         return bool(self._unwitnessed_removals) or (is_absent and self._read_failure is not None)
 
-    def _claims(self) -> list[WaitingRequest]:
+    def _claims(self) -> list[WaitingChanges]:
         return self._requests if self._claimed_changes() and not self._peer_records else []
 
     def _claimed_changes(self) -> tuple[Change, ...]:

@@ -79,7 +79,7 @@ from quorate.node.available.plain.put import (
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
 from quorate.node.common.requests.rules import rules_of
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
@@ -155,7 +155,7 @@ class ElementOperation(PendingWrite):
             return False
         return not self._awaits_lease() and self._compute_and_send(bucket, placement, plan)
 
-    def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
+    def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingChanges]:
         node = self._node
         return [
             one
@@ -318,7 +318,7 @@ class ElementOperation(PendingWrite):
         self._refuse_requests(takes_without_majority(self._node, self._key, self._requests))
         self._refuse_requests(conditions_without_majority(self._node, self._key, self._requests))
 
-    def _drop_resets(self, resets: list[WaitingRequest], placement: Placement) -> None:
+    def _drop_resets(self, resets: list[WaitingChanges], placement: Placement) -> None:
         """Remove the requests `resets`, which are GETSETs of a counter, from this write. They fail if no majority is
         reachable. Otherwise they wait for the key's cross-region lease (`node.available.leases.first_region`)."""
         node = self._node

@@ -5,7 +5,7 @@ coordinators would keep missing each other's writes, which leaves replies unknow
 """
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final, TypeGuard
 
 from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
@@ -20,78 +20,79 @@ from quorate.node.available.merging.key_transactions import KeyTransactions
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.plain.put import are_out_of_reach, too_few_replicas_failure, witnesses_for
 from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
-from quorate.node.common.requests.admission import Admission, is_for_register, request_of
+from quorate.node.common.requests.admission import Admission
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.common.requests.path import Path
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges, WaitingRequest
 from quorate.values.crdt.removals import is_targeted
 from quorate.values.leased_writes import takes_data
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import uses_hold
+from quorate.values.requests import ChangeElements, FetchAndHold, MergingWrite
 
 
-class MergingPath(Path):
+class MergingPath(Path[Put[MergingWrite]]):
     """Queues each key's writes at one replica."""
 
     def __init__(self, operations: Operations, admission: Admission, leases: Leases) -> None:
         super().__init__(operations, admission)
         self.leases: Final = leases
-        self._batches: Final = KeyTransactions(self, leases)
+        self._key_transactions: Final = KeyTransactions(self, leases)
         self._combined: Final = CombinedWrites(self.node)
 
-    def _admit(self, put: Put, refusal: Failure | None) -> bool:
+    def _admit(self, put: Put[MergingWrite], refusal: Failure | None) -> bool:
         is_new = not put.limit.ends_ms
         if not self.admission.admit(put, refusal, False):
             return False
         if not put.is_routed:
-            request, reply = request_of(put), put.reply
+            request, reply = put.request, put.reply
             if is_new and put.placement.first_sides and not request.timeout_ms:
                 put.timeout_ms += first_region_extra_ms(self.node, request, put.placement)
                 put.limit.last_for(put.timeout_ms)
-            if takes_data(request.changes):
+            if type(request) is not FetchAndHold and takes_data(request.changes):
                 request, reply = self.leases.pending_takes.open(request, reply, put.limit)
             put.request, put.reply = request, self.leases.locks.with_lock_retries(request, put.limit, reply)
         return True
 
-    def _is_good_coordinator(self, put: Put) -> bool:
-        return self._is_first_replica(put) or (request_of(put).is_requeue and self._may_store(put))
+    def _is_good_coordinator(self, put: Put[MergingWrite]) -> bool:
+        return self._is_first_replica(put) or (put.request.is_requeue and self._may_store(put))
 
-    def _is_first_replica(self, put: Put) -> bool:
+    def _is_first_replica(self, put: Put[MergingWrite]) -> bool:
         if not super()._is_good_coordinator(put):
             return False
         own, replicas = self.ports.number, put.placement.read_replicas
         if put.is_routed or replicas[0] == own:
             return True
-        if needs_one_coordinator(request_of(put)):
+        if needs_one_coordinator(put.request):
             return next((one for one in replicas if one == own or self.peers.usable(one)), 0) == own
         return self.peers.in_steady_order(replicas)[:1] == [own]
 
-    def _forward_put(self, put: Put) -> None:
-        request = request_of(put)
-        if request.is_requeue and not put.is_routed:
+    def _forward_put(self, put: Put[MergingWrite]) -> None:
+        request = put.request
+        if type(request) is ChangeElements and request.is_requeue and not put.is_routed:
             run(self.leases.requeuer.put(put.key, request), put.reply)
         elif not self._combined.delays(put):
             super()._forward_put(put)
 
-    def _new_forward(self, put: Put) -> ForwardOperation:
-        request, others = request_of(put), put.placement.other_read_replicas
+    def _new_forward(self, put: Put[MergingWrite]) -> ForwardOperation:
+        request, others = put.request, put.placement.other_read_replicas
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_steady_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
         policy: RepeatById
-        if may_repeat(request):
-            policy = RepeatAfterSilence(self.node, put)
+        if type(request) is ChangeElements and may_repeat(request):
+            policy = RepeatAfterSilence(self.node, put, request)
         else:
-            policy = _MergingRepeatPolicy(put, request, self.leases)
+            policy = _MergingRepeatPolicy(put, self.leases)
         forward = ForwardOperation(self.parts, put, targets, policy)
         if put.placement.first_sides:
             forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
         return forward
 
-    def coordinate_put(self, put: Put) -> None:
-        node, request, placement = self.node, request_of(put), put.placement
-        if not self.leases.locks.admit(put, request):
+    def coordinate_put(self, put: Put[MergingWrite]) -> None:
+        node, request, placement = self.node, put.request, put.placement
+        if not self.leases.locks.admit(put):
             return
-        if request.batch is not None:
-            self._batches.submit(put, request.batch)
+        if uses_hold(request):
+            self._key_transactions.submit(put, request)
             return
         witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
         if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
@@ -103,16 +104,17 @@ class MergingPath(Path):
 
     def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Apply the waiting writes together. Those that were queued while the bucket had `conflicts=none` fail."""
-        writes = [one for one in requests if _is_merging_write(one.request)]
+        if uses_hold(requests[0].request):  # It is served alone.
+            self._key_transactions.serve(key, requests[0], done)
+            return
+        writes = [one for one in requests if _is_merging_write(one)]
         for one in requests:
             if one not in writes:
                 failed = (
                     self.load.count_failed_get if isinstance(one.request, GetRequest) else self.load.count_failed_put
                 )
                 one.answer(failed(Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)))
-        if writes and writes[0].request.batch is not None:
-            self._batches.serve(key, writes[0], done)
-        elif writes:
+        if writes:
             ElementOperation(self, self.leases, key, writes, done).advance()
         else:
             done(key)
@@ -122,12 +124,12 @@ class _MergingRepeatPolicy(RepeatById):
     """The forwarding policy of the merging path. For a pop or GETDEL, it gives up on a coordinator that has stopped
     responding, because this node can learn the outcome from the replicas (`in_doubt`)."""
 
-    def __init__(self, put: Put, request: PutRequest, leases: Leases) -> None:
-        super().__init__(put, request)
+    def __init__(self, put: Put[MergingWrite], leases: Leases) -> None:
+        super().__init__(put)
         self._leases: Final = leases
 
-    def abandon(self, target: int, request: Any) -> bool:
-        if not self._leases.pending_takes.can_resolve(request):
+    def abandon(self, target: int, request: MergingWrite) -> bool:
+        if type(request) is FetchAndHold or not self._leases.pending_takes.can_resolve(request):
             return False
         # Suspect the coordinator, so that the requests that resolve the outcome go to another replica.
         node, why = self._leases.node, "it has stopped responding during a pop or GETDEL"
@@ -135,7 +137,6 @@ class _MergingRepeatPolicy(RepeatById):
         return True
 
 
-def _is_merging_write(request: GetRequest | PutRequest) -> bool:
-    if not isinstance(request, PutRequest) or is_for_register(request):
-        return False
-    return bool(request.changes) and not request.condition
+def _is_merging_write(one: WaitingRequest) -> TypeGuard[WaitingChanges]:
+    request = one.request
+    return type(request) is ChangeElements and request.delivery is None and not request.condition

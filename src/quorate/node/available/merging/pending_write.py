@@ -7,7 +7,7 @@ reuse (`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a m
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure, error_code
@@ -22,7 +22,7 @@ from quorate.node.available.leases.quorum_lease import QuorumLease
 from quorate.node.available.leases.service import Leases
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
 from quorate.node.common.requests.path import Path
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.replica.pages.messages import PagesPush
 from quorate.values.collections.long_writes import try_rebase
 from quorate.values.collections.partial_records import PartialRecord, RecordWrite
@@ -57,7 +57,7 @@ class PendingWrite:
     write allocates only one object."""
 
     def __init__(
-        self, path: Path, leases: Leases, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]
+        self, path: Path[Any], leases: Leases, key: bytes, requests: list[WaitingChanges], done: Callable[[bytes], None]
     ) -> None:
         self._path = path
         self._leases = leases
@@ -77,7 +77,7 @@ class PendingWrite:
         """The records of the replicas that reported writes that this write has missed. Empty until the second round,
         which corrects the write.
         """
-        self._corrected_claims: Sequence[WaitingRequest] = ()
+        self._corrected_claims: Sequence[WaitingChanges] = ()
         """The requests whose replies rest on the second round, so that its quorum must confirm them."""
         self._is_current = False
         """True once this node has every write that was acknowledged before the operation began."""
@@ -96,10 +96,10 @@ class PendingWrite:
         """The digest of a record that W nodes are known to hold. That of a fallback is always `NO_PREVIOUS`."""
         self._lacks_majority = False
         """True if the write continues without a lease, or without having read a majority."""
-        self._refused_resets: list[WaitingRequest] | None = None
+        self._refused_resets: list[WaitingChanges] | None = None
         """The counter GETSETs to drop from this write, because they need a majority or a cross-region lease that it
         lacks."""
-        self._unwitnessed_removals: list[WaitingRequest] | None = None
+        self._unwitnessed_removals: list[WaitingChanges] | None = None
         """The removals that proceed although too few replicas are reachable. Each succeeds only if this node holds the
         data to remove (`values.crdt.removals`).
         """
@@ -181,7 +181,7 @@ class PendingWrite:
             return with_nothing_deleted(record, forward_id)
         return without_nothing_deleted(record, forward_id)
 
-    def _repeated_requests(self, record: Record | None) -> list[WaitingRequest]:
+    def _repeated_requests(self, record: Record | None) -> list[WaitingChanges]:
         """The requests to fail because another replica has served a SET or DEL in the meantime, which must not replace
         later writes. A second round runs for all requests or for none."""
         records = [record, *self._peer_records]
@@ -192,13 +192,13 @@ class PendingWrite:
         is_still_wanted = self._changes.count(repeated[0].request.changes) > len(repeated)
         return [] if is_still_wanted else self._requests
 
-    def _unconfirmed_requests(self) -> Sequence[WaitingRequest]:
+    def _unconfirmed_requests(self) -> Sequence[WaitingChanges]:
         """The requests to refuse because they have found nothing, although unreachable replicas may hold the data."""
         if not self._unwitnessed_removals and self._read_failure is None:
             return ()
         return [one for one in self._requests if self._is_unconfirmed(one)]
 
-    def _is_unconfirmed(self, one: WaitingRequest) -> bool:
+    def _is_unconfirmed(self, one: WaitingChanges) -> bool:
         changes = one.request.changes
         if not isinstance(one.outcome, tuple):
             return False
@@ -298,18 +298,18 @@ class PendingWrite:
             contest = rivals.beyond(self._peer_records).contest_corrected_reply
             self._withhold_replies([one for one in self._claims() if contest(local, one.request.changes)])
 
-    def _claims(self) -> list[WaitingRequest]:
+    def _claims(self) -> list[WaitingChanges]:
         """The requests whose replies the current round must confirm."""
         requests = self._corrected_claims if self._peer_records else self._requests
         return [one for one in requests if type(one.outcome) is tuple and is_claim(one.request.changes)]
 
-    def _withhold_replies(self, claims: list[WaitingRequest]) -> None:
+    def _withhold_replies(self, claims: list[WaitingChanges]) -> None:
         for one in claims:
             # Among fallbacks, each node coordinates. Their replies prove nothing, and most would be withheld.
             if not self._is_on_side_without_replicas(one):
                 one.outcome = self._leases.contested_keys.note_race(self._key)
 
-    def _is_on_side_without_replicas(self, request: WaitingRequest) -> bool:
+    def _is_on_side_without_replicas(self, request: WaitingChanges) -> bool:
         """True if another host has confirmed that the key's replicas are out of reach. A bad link is not enough."""
         node = self._node
         placement = node.view.placement_of(self._key)
@@ -381,7 +381,7 @@ class PendingWrite:
         self._open_put_wait_count += 1
         return [member_of(actor) for actor in record.clock]
 
-    def _requests_to_fail(self) -> list[WaitingRequest]:
+    def _requests_to_fail(self) -> list[WaitingChanges]:
         """Choose the requests to fail when the combined write is refused, for example for resetting too many counters.
 
         Commands on the whole key, such as DEL, are chosen first, and increments last. The other requests try again.
@@ -391,11 +391,11 @@ class PendingWrite:
         resets = [one for one in of_whole_key if one.request.changes[0].action != REQUIRE_ABSENT] or resets
         return resets if resets and not self._peer_records else self._requests
 
-    def _drop_requests(self, requests: list[WaitingRequest]) -> None:
+    def _drop_requests(self, requests: list[WaitingChanges]) -> None:
         self._requests = [one for one in self._requests if one not in requests]
         self._changes = [one.request.changes for one in self._requests]
 
-    def _overwrites(self) -> list[WaitingRequest]:
+    def _overwrites(self) -> list[WaitingChanges]:
         """The requests whose limits must allow a second round, because that could replace a later write. An increment
         cannot. Of equal requests, as on a busy key, only the newest counts."""
         newest = {one.request.changes: one for one in self._requests}

@@ -22,7 +22,7 @@ from quorate.net.messages import NO_PREVIOUS, PeerReply, Status
 from quorate.node.available.plain.put import ExtendedPut, SecondRound, witnesses_for
 from quorate.node.available.witnesses import Witnesses
 from quorate.node.common.context import NodeContext
-from quorate.node.common.writes.key_queues import WaitingRequest
+from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.values.crdt.edits import edits_between
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.results import written_context
@@ -71,7 +71,7 @@ def report_missed_writes(put: ExtendedPut, second_round: ElementRound) -> None:
     put.second_round = second_round
 
 
-def require_witnesses(put: ExtendedPut, requests: list[WaitingRequest], majority: int) -> None:
+def require_witnesses(put: ExtendedPut, requests: list[WaitingChanges], majority: int) -> None:
     """Require acknowledgements from real replicas, not fallbacks: at least `majority`, or more if one of `requests`
     removes elements and needs more (`values.crdt.removals`)."""
     for one in requests:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.dynamo.quorum.get_operation import GetOperation
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
 from quorate.dynamo.quorum.put_plan import PutPlan
@@ -38,7 +38,7 @@ class PlainOperations(Operations):
         return ExtendedGet(self._node, bucket, placement, key, r, timeout_ms, outcomes)
 
     def new_put(
-        self, put: Put, record: NewRecord, plan: PutPlan, result: PutResult, outcomes: RequestOutcomes | None
+        self, put: AnyPut, record: NewRecord, plan: PutPlan, result: PutResult, outcomes: RequestOutcomes | None
     ) -> PutOperation:
         operation = ExtendedPut(self._node, record, plan, put.w, put.timeout_ms, result, put.reply, outcomes)
         operation.limits = [put.limit]

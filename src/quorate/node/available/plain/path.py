@@ -1,7 +1,7 @@
 """Coordinates gets and puts of whole values in always-writable buckets."""
 
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_batches import GetBatches
-from quorate.dynamo.quorum.jobs import Get, Put
+from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
@@ -21,7 +21,6 @@ from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.node.available.combined_writes import CombinedWrites
-from quorate.node.available.leases.requeue import Requeuer
 from quorate.node.available.plain.paged_puts import PagedPuts
 from quorate.node.available.plain.put import (
     ExtendedPut,
@@ -50,7 +49,7 @@ from quorate.node.available.retries.forwarded import (
     with_id,
 )
 from quorate.node.common.pages.incremental_writes import select_in_background
-from quorate.node.common.requests.admission import Admission, request_of
+from quorate.node.common.requests.admission import Admission
 from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
 from quorate.values.pages.selections import LongSelection
@@ -60,41 +59,39 @@ from quorate.values.put_runs import OUT_OF_ORDER, RunPlace
 from quorate.values.requests import PutRequest
 
 
-class PlainPath(Path):
+class PlainPath(Path[PlainPut]):
     """Runs the paper's put, with further steps that detect retries, and replace versions that a put has missed
-    (`second_round`). Every put here is a `PlainPut`."""
+    (`second_round`)."""
 
-    def __init__(self, operations: Operations, admission: Admission, requeuer: Requeuer) -> None:
+    def __init__(self, operations: Operations, admission: Admission) -> None:
         super().__init__(operations, admission)
-        self._requeuer: Final = requeuer
         self._combined: Final = CombinedWrites(self.node)
         self._runs: Final = PutRuns(self.node)
         self._paged_puts: Final = PagedPuts(self.node.storage)
         self._get_batches: Final = GetBatches(operations)
         self.quorum: Final = NodeQuorumPut(operations, self.node.view)
 
-    def coordinate_put(self, put: Put) -> None:
+    def coordinate_put(self, put: PlainPut) -> None:
         """Take a put through all its steps. The paper has steps 2, 3, 5 and 7."""
-        plain = cast(PlainPut, put)
-        request = request_of(put)
+        request = put.request
         node = self.node
         placement = put.placement
         # 1. A delete needs replicas within reach. A retry may have to ask them first, and then starts again.
-        if request.delete and not self._choose_witnesses(plain, request):
+        if request.delete and not self._choose_witnesses(put, request):
             put.reply(too_few_replicas_failure(node, placement))
             return
-        if not plain.has_caught_up and self._ask_others_if_needed(plain, request):
+        if not put.has_caught_up and self._ask_others_if_needed(put, request):
             return
         # 2. Choose the replicas, and fallbacks for those that cannot be reached.
         plan = self.quorum.plan(put.bucket, placement, put.w, put.bucket.is_strict(placement) or request.strict)
-        if not isinstance(plan, PutPlan) or self._breaks_run(plain, request, plan):
+        if not isinstance(plan, PutPlan) or self._breaks_run(put, request, plan):
             put.reply(OUT_OF_ORDER if isinstance(plan, PutPlan) else plan)
             return
         try:
             # 3. Read the local record.
             found = self.quorum.local_record(put.key, placement, plan)
             # 4. A SET or DEL of a collection moves to the merging path, which orders it with the key's other writes.
-            if plain.first_round is None and holds_elements(found.record) and _is_set_or_del(request):
+            if put.first_round is None and holds_elements(found.record) and _is_set_or_del(request):
                 self._move_to_merging_path(put, request)
                 return
             # 5. Add the new version, unless an earlier attempt has.
@@ -102,11 +99,11 @@ class PlainPath(Path):
                 request = with_id(node, request)  # Replicas then report a rival delete (`second_round`).
             if request.forward_id:
                 request = replace(request, operation=request.forward_id)
-            made = self._build_record(plain, request, found)
+            made = self._build_record(put, request, found)
             if request.delete and reports_if_key_existed(request):
                 put.reply = reply_with_count(node, put, request, found.record)
         except LongSelection as selection:
-            self._restart_after(selection, plain)
+            self._restart_after(selection, put)
             return
         except (CallerError, Overloaded, StorageError) as error:
             made = failure_of(error)
@@ -119,7 +116,7 @@ class PlainPath(Path):
         if made.result.context.ended and repeats.has_replaced_writes(made.result.context) and placement.coordinates:
             node.storage.deduplication.record_replaced(put.key, found.record, decode_record(made.body))
         # 7. Store the record on w nodes. If they report versions that it missed, a second round begins at step 1.
-        self._send(plain, plan, found, made)
+        self._send(put, plan, found, made)
 
     # --- Routing ---
 
@@ -127,28 +124,26 @@ class PlainPath(Path):
         if not self._get_batches.take(get):
             super()._coordinate_get(get)
 
-    def _admit(self, put: Put, refusal: Failure | None) -> bool:
-        return self.admission.admit(put, refusal, cast(PlainPut, put).has_caught_up)
+    def _admit(self, put: PlainPut, refusal: Failure | None) -> bool:
+        return self.admission.admit(put, refusal, put.has_caught_up)
 
-    def _is_good_coordinator(self, put: Put) -> bool:
-        request = request_of(put)
+    def _is_good_coordinator(self, put: PlainPut) -> bool:
+        request = put.request
         counts_key = request.delete and reports_if_key_existed(request)
         if (put.bucket.refuses_siblings or counts_key) and not put.is_routed:
             # One replica orders the key's DELs, so that only one of them finds it. It also orders all puts while none
             # may add a sibling.
             return super()._is_good_coordinator(put) and not element_coordinator(self.node, put.placement)
-        return super()._is_good_coordinator(put) or (request.is_requeue and self._may_store(put))
+        return super()._is_good_coordinator(put)
 
-    def _forward_put(self, put: Put) -> None:
-        request = request_of(put)
-        if request.is_requeue and not put.is_routed:
-            run(self._requeuer.put(put.key, request), put.reply)
-        elif request.place is not None:
+    def _forward_put(self, put: PlainPut) -> None:
+        request = put.request
+        if request.place is not None:
             self._forward_in_run(put, request, request.place)
         elif not self._combined.delays(put):
             super()._forward_put(put)
 
-    def _forward_in_run(self, put: Put, request: PutRequest, place: RunPlace) -> None:
+    def _forward_in_run(self, put: PlainPut, request: PutRequest, place: RunPlace) -> None:
         if self.node.view.metadata.level >= LEVEL_0_18:
             super()._forward_put(put)
         elif place.index:
@@ -157,8 +152,8 @@ class PlainPath(Path):
             put.request = replace(request, place=None)
             super()._forward_put(put)
 
-    def _repeat_policy(self, put: Put) -> RepeatPolicy:
-        place = request_of(put).place
+    def _repeat_policy(self, put: PlainPut) -> RepeatPolicy:
+        place = put.request.place
         return policy_for(self.node, put, None if place is None else self._runs.track_forward(put, place))
 
     # --- The steps of a put ---
@@ -200,14 +195,14 @@ class PlainPath(Path):
             put.has_caught_up = True
             self.coordinate_put(put)
 
-    def _route_again(self, put: Put, failure: Failure | None) -> None:
+    def _route_again(self, put: PlainPut, failure: Failure | None) -> None:
         """Route a put again after it has waited, because the ring or the bucket may have changed in the meantime."""
         if failure is not None:
             self.refuse(put, failure)
         else:
-            self.node.route_put(request_of(put), put.reply, put.limit, True)
+            self.node.route_put(put.request, put.reply, put.limit, True)
 
-    def _move_to_merging_path(self, put: Put, request: PutRequest) -> None:
+    def _move_to_merging_path(self, put: PlainPut, request: PutRequest) -> None:
         node = self.node
         if request.place is not None and request.place.index:  # That path keeps no order with earlier puts.
             put.reply(OUT_OF_ORDER)
@@ -250,13 +245,13 @@ class PlainPath(Path):
             return made.with_body(hiding_older(made.body))
         return made
 
-    def _end_with(self, put: Put, failure: Failure) -> None:
+    def _end_with(self, put: PlainPut, failure: Failure) -> None:
         if failure.kind == "wrong type":  # As on the other paths, this does not count as a failed put.
             put.reply(failure)
         else:
             self.refuse(put, failure)
 
-    def _must_hide_older(self, put: Put, made: PreparedPut) -> bool:
+    def _must_hide_older(self, put: PlainPut, made: PreparedPut) -> bool:
         """True if `put` must hide older siblings explicitly: it replaces all values in a bucket that keeps siblings,
         but this node may not hold them all."""
         if put.placement.coordinates and not self.node.bootstrap.holds_back(put.partition, put.bucket.scheme):
@@ -286,7 +281,7 @@ class PlainPath(Path):
         witnesses = put.witnesses if made.replaces_all else None
         uncertain = made.replaces_all and node.bootstrap.may_lack_writes(put.key)
         replaces_elements = holds_elements(found.record)
-        place = request_of(put).place
+        place = put.request.place
         if place is not None:
             self._runs.take_reply(put, place)
         if witnesses is None and not uncertain and not replaces_elements:

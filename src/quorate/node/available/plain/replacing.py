@@ -38,13 +38,13 @@ _NOT_FETCHED_TEXT: Final = (
 )
 
 
-class PlainPut(Put):
+class PlainPut(Put[PutRequest]):
     """A put or delete of a whole value in an always-writable bucket."""
 
     def __init__(
         self, bucket: BucketView, request: PutRequest, reply: PutReply, limit: Limit, has_caught_up: bool
     ) -> None:
-        super().__init__(bucket, request, reply, limit)
+        super().__init__(bucket, request, reply, limit, len(request.value))
         self.has_caught_up = has_caught_up
         """True if the coordinator has already read the other replicas for this put."""
         self.first_round: FirstRound | None = None

@@ -11,7 +11,7 @@ from quorate.values.conversion_rules import converted_record, revives_elements, 
 from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import resolve_expiry
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 
 _WOULD_REVIVE_TEXT: Final = (
     "the bucket's conflicts setting is changing, and one more sibling would bring back expired data of this key; "
@@ -27,7 +27,7 @@ def holds_elements(record: Record | None) -> bool:
     return record is not None and has_data_elements(record.elements)
 
 
-def as_element_changes(request: PutRequest, now_ms: int) -> PutRequest:
+def as_element_changes(request: PutRequest, now_ms: int) -> ChangeElements:
     """Rewrite a SET or DEL of a counter or collection as changes of elements. `node.available.merging.path` then orders
     it with the key's increments."""
     changes = [Change(CLEAR, b"")]
@@ -35,13 +35,13 @@ def as_element_changes(request: PutRequest, now_ms: int) -> PutRequest:
         changes.append(Change(EXCHANGE, b"", request.value))
         if request.ttl_ms >= 0 or request.expiry_ms:
             changes.append(Change(ASSIGN, EXPIRY, resolve_expiry(request, 0, now_ms)[1]))
-    return PutRequest(
+    return ChangeElements(
         request.bucket,
         request.key,
+        tuple(changes),
         w=request.w,
         timeout_ms=request.timeout_ms,
         strict=request.strict,
-        changes=tuple(changes),
         forward_id=request.forward_id,
     )
 

@@ -1,6 +1,6 @@
 """Repeats a forwarded SET or DEL at another replica if its target falls silent.
 
-Redis clients send no operation ids, so the client's node gives the write one (`PutRequest.forward_id`). The target
+Redis clients send no operation ids, so the client's node gives the write one (`WriteEnvelope.forward_id`). The target
 stores it with the new version. The repeat is then an ordinary retry (`repeats`).
 
 Say A forwards `SET k 1` with the id 7 to B, which has frozen. After `SILENCE_MS`, A sends it to C, and the client goes
@@ -19,19 +19,19 @@ from quorate.base.admission.limit import CLIENT, EXPIRED
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import BYTES_PER_MS_MIN
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut, Put
 from quorate.dynamo.quorum.repeat_policy import HANDLE_AS_USUAL, REPORT
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.versions.record import TOMBSTONE, Record, decode_record, encode_record
 from quorate.node.available.put_runs import Outcome
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.admission import request_of
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.common.requests.get import result_of
 from quorate.values.elements.changes import DELETE
 from quorate.values.plain.operations import has_seen_operation
 from quorate.values.put_runs import OUT_OF_ORDER
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import options_of, value_bytes_of
+from quorate.values.requests import DataWrite, PutRequest, WriteEnvelope, WriteRequest
 from quorate.values.versions.algebra import with_nothing_deleted
 from quorate.values.versions.attempts import has_ended
 from quorate.values.versions.ended_entries import new_forward_id, nothing_deleted_entry
@@ -47,29 +47,29 @@ _REPEATS_MAX: Final = 5
 """On a busy key, a repeat may lose a race and end as unknown. The next one then finds that it was stored."""
 
 
-def may_repeat(request: PutRequest) -> bool:
+def may_repeat(request: DataWrite) -> bool:
     """True for a put or delete of a whole key that has no id of its client."""
     if request.operation or request.lock_token or request.origin_node is not None:
         return False
-    return not request.changes or request.changes == DELETE or request.forward_id != 0
+    return type(request) is PutRequest or request.changes == DELETE or request.forward_id != 0
 
 
-def with_id(node: NodeContext, request: PutRequest) -> PutRequest:
+def with_id[W: WriteEnvelope](node: NodeContext, request: W) -> W:
     return request if request.forward_id else replace(request, forward_id=new_forward_id(node.ports.rng.below))
 
 
-def policy_for(node: NodeContext, put: Put, earlier: Outcome | None) -> RepeatById:
+def policy_for(node: NodeContext, put: Put[PutRequest], earlier: Outcome | None) -> RepeatById:
     """`earlier` is the outcome of the puts that this one follows in its run (`node.available.put_runs`)."""
-    request = request_of(put)
-    return RepeatAfterSilence(node, put, earlier) if may_repeat(request) else RepeatById(put, request)
+    return RepeatAfterSilence(node, put, put.request, earlier) if may_repeat(put.request) else RepeatById(put)
 
 
 class RepeatAfterSilence(RepeatById):
     """The forwarding policy of such a write. It gives `put` its id, and takes over its reply."""
 
-    def __init__(self, node: NodeContext, put: Put, earlier: Outcome | None = None) -> None:
-        request = request_of(put)
-        super().__init__(put, request)
+    def __init__(
+        self, node: NodeContext, put: Put[WriteRequest], request: DataWrite, earlier: Outcome | None = None
+    ) -> None:
+        super().__init__(put)
         self._node: Final = node
         self._request: Final = with_id(node, request)
         self._key: Final = put.key
@@ -85,7 +85,7 @@ class RepeatAfterSilence(RepeatById):
 
     def on_quiet(self, target: int) -> None:
         node = self._node
-        silence_ms = SILENCE_MS + node.peers.patience_ms((target,)) + len(self._request.value) // BYTES_PER_MS_MIN
+        silence_ms = SILENCE_MS + node.peers.patience_ms((target,)) + value_bytes_of(self._request) // BYTES_PER_MS_MIN
         early_ms = silence_ms - self._limit.waited_ms()
         if early_ms > 0 and node.peers.connected(target):
             node.ports.scheduler.call_later(early_ms + 1, partial(self.on_quiet, target))
@@ -174,15 +174,16 @@ class RepeatAfterSilence(RepeatById):
             reply(result if isinstance(result, PutResult) else self._repeat_in_doubt or result)
 
 
-def _as_plain_put(request: PutRequest) -> PutRequest:
+def _as_plain_put(request: DataWrite) -> PutRequest:
     """Undo `node.available.plain.rewrites.as_element_changes`, because only the plain path recognises retries."""
-    if not request.changes:
+    if type(request) is PutRequest:
         return request
+    put = PutRequest(request.bucket, request.key, **options_of(request))
     if request.changes == DELETE:
-        return replace(request, changes=(), delete=True)
+        return replace(put, delete=True)
     _, value, *ttl = request.changes
-    request = replace(request, changes=(), value=value.value)
-    return replace(request, ttl_ms=0, expiry_ms=ttl[0].value) if ttl else request
+    put = replace(put, value=value.value)
+    return replace(put, ttl_ms=0, expiry_ms=ttl[0].value) if ttl else put
 
 
 def is_repeated_delete(request: PutRequest) -> bool:
@@ -195,7 +196,7 @@ def reports_if_key_existed(request: PutRequest) -> bool:
     return request.delete and (request.shared_time > 0 or is_repeated_delete(request))
 
 
-def reply_with_count(node: NodeContext, put: Put, request: PutRequest, old: Record | None) -> PutReply:
+def reply_with_count(node: NodeContext, put: AnyPut, request: PutRequest, old: Record | None) -> PutReply:
     """Wrap the reply to a plain delete, so that it reports whether its key has existed, as the merging path does."""
     return partial(_add_outcome, put.reply, _count_key(node, put.key, request, old))
 

@@ -26,7 +26,6 @@ from quorate.net.waits import Wait, run, together
 from quorate.node.available.retries.forwarded import is_repeated_delete
 from quorate.node.available.retries.repeats import is_repeat, is_within_call, lacks_versions, needs_version
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.admission import request_of
 from quorate.node.common.writes.late_attempts import ReplacementQuestion
 from quorate.replica.new_versions import FirstRound
 from quorate.replica.retries.deduplication import covered_entries, may_have_dropped_since
@@ -48,7 +47,7 @@ _ReadOutcome = tuple[list[bytes], list[int]]
 """The records that were read, and the replicas whose answers were needed but did not arrive."""
 
 
-async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> Failure | None:
+async def catch_up(node: NodeContext, put: Put[PutRequest], request: PutRequest) -> Failure | None:
     """Merge the other replicas' records into this node's. Returns a failure if the put must end."""
     bucket, placement, key, timeout_ms = put.bucket, put.placement, put.key, put.timeout_ms
     version = node.view.version
@@ -91,10 +90,10 @@ def _needs_answer(node: NodeContext, request: PutRequest, member: int) -> bool:
     return not is_gone and bool(indirect.intermediaries(node.view.other_numbers))
 
 
-async def _read_own_region(node: NodeContext, put: Put, timeout_ms: int) -> _ReadOutcome:
+async def _read_own_region(node: NodeContext, put: Put[PutRequest], timeout_ms: int) -> _ReadOutcome:
     """Read the reachable replicas in this region. `repeats.earlier_outcome` accounts for the unreachable ones."""
     others = put.placement.other_read_replicas
-    needed = [one for one in others if _needs_answer(node, request_of(put), one)]
+    needed = [one for one in others if _needs_answer(node, put.request, one)]
     reachable = [one for one in others if node.peers.usable(one) or one in needed]
     r = min(put.bucket.properties.r_before_write, 1 + len(reachable))
     if r == 1:
@@ -109,7 +108,7 @@ async def _read_own_region(node: NodeContext, put: Put, timeout_ms: int) -> _Rea
     return [get.merged] if get.merged else [], silent
 
 
-async def _read_other_region(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _ReadOutcome:
+async def _read_other_region(node: NodeContext, put: Put[PutRequest], replicas: tuple[int, ...]) -> _ReadOutcome:
     """Read the replicas in another region, whose writes may not have arrived here yet."""
     peers, version = node.peers, node.view.version
     asked = list(filter(peers.usable, replicas))

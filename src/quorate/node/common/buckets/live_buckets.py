@@ -28,9 +28,10 @@ from quorate.node.common.component import Component
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.common.writes.write_gate import WRITING_STEPS
 from quorate.values.elements.changes import IF_UNCHANGED
-from quorate.values.requests import PutRequest
-from quorate.values.step_types import Guard, Reserve
-from quorate.values.transactions.protocol import NO_VERSION, is_ordinary
+from quorate.values.request_parts import condition_of, is_ordinary, routed_write, step_of
+from quorate.values.requests import FetchAndHold, RunPrograms, TransactionWrite, WriteEnvelope, WriteRequest
+from quorate.values.step_types import Guard, LockedWrite, Reserve
+from quorate.values.transactions.protocol import NO_VERSION
 
 Reply = Callable[[Any], None]
 
@@ -49,12 +50,12 @@ def is_replaced_bucket_failure(result: object) -> bool:
     return isinstance(result, Failure) and result.kind == "unavailable" and result.code is Code.BUCKET_REPLACED
 
 
-def _needs_live_epoch(request: GetRequest | PutRequest) -> bool:
+def _needs_live_epoch(request: GetRequest | WriteRequest) -> bool:
     """True if the request must be refused once its bucket has been deleted or replaced. False for the steps that finish
     a transaction.
     """
-    step = request.step if isinstance(request, PutRequest) else None
-    return step is None or is_ordinary(step) or type(step) in (*WRITING_STEPS, Guard, Reserve)
+    step = step_of(request)
+    return step is None or type(step) in (*WRITING_STEPS, LockedWrite, Guard, Reserve)
 
 
 class LiveBuckets(Component):
@@ -70,8 +71,8 @@ class LiveBuckets(Component):
         return request if stored is request.bucket else replace(request, bucket=stored)
 
     def direct_put_to_live_epoch(
-        self, request: PutRequest, reply: Reply, limit: Limit
-    ) -> tuple[PutRequest, Reply] | None:
+        self, request: WriteRequest, reply: Reply, limit: Limit
+    ) -> tuple[WriteRequest, Reply] | None:
         """Direct a put to its bucket's live epoch, and return the put and the callback to use. None if the put has been
         refused, or will start again later."""
         table = self._view.bucket_epochs
@@ -86,7 +87,7 @@ class LiveBuckets(Component):
         may_be_done = request.delivery is not None and request.delivery.attempt > 0
         is_table = request.bucket.startswith(BUCKET_PREFIX)
         stays = may_be_done or (is_table and (is_routed or request.delivery is not None))
-        if stays or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
+        if stays or not is_ordinary(request) or request.bucket != bucket_name(request.bucket):
             reply(BUCKET_REPLACED)
             return None
         if self._sender_may_have_repeated(request, is_routed):
@@ -97,14 +98,14 @@ class LiveBuckets(Component):
             reply = partial(self._on_put_result, request, live.bucket, reply, limit, True)
         return self.without_outdated_context(live), reply
 
-    def _sender_may_have_repeated(self, request: PutRequest, is_routed: bool) -> bool:
+    def _sender_may_have_repeated(self, request: WriteEnvelope, is_routed: bool) -> bool:
         """True if another node forwarded the put, and may since have sent it to a second replica. If that one
         acknowledged it before the bucket was deleted, moving this copy to the live epoch would bring the value back."""
         if request.delivery is not None:
             return request.delivery.member != self._ports.number
         return is_routed and bool(request.operation or request.forward_id)
 
-    def _delay_until_reopened(self, request: PutRequest, reply: Reply, limit: Limit) -> None:
+    def _delay_until_reopened(self, request: WriteRequest, reply: Reply, limit: Limit) -> None:
         """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_BUCKET_WAIT_MS`. Forwarded
         writes and steps of transactions fail immediately instead."""
 
@@ -117,7 +118,7 @@ class LiveBuckets(Component):
         # A write to a DynamoDB table does not wait either. The table was deleted, and the next ring may remove the
         # `conflicts=none` setting that the write relies on.
         is_table = request.bucket.startswith(BUCKET_PREFIX)
-        if limit.origin != CLIENT or request.delivery is not None or not is_ordinary(request.step) or is_table:
+        if limit.origin != CLIENT or request.delivery is not None or not is_ordinary(request) or is_table:
             end(False)
         else:
             self._node.rings.newer(self._view.version, CLOSED_BUCKET_WAIT_MS).start(end)
@@ -139,7 +140,7 @@ class LiveBuckets(Component):
             one.reply = partial(self._retry_if_refused, one.request, one.reply, one.limit)
         return bool(ended)
 
-    def _retry_if_refused(self, request: GetRequest | PutRequest, reply: Reply, limit: Limit, result: object) -> None:
+    def _retry_if_refused(self, request: GetRequest | WriteRequest, reply: Reply, limit: Limit, result: object) -> None:
         if not is_replaced_bucket_failure(result):
             reply(result)
         elif isinstance(request, GetRequest):
@@ -150,7 +151,7 @@ class LiveBuckets(Component):
             self._node.route_put(request, reply, limit)
 
     def _on_put_result(
-        self, request: PutRequest, tried: bytes, reply: Reply, limit: Limit, may_wait: bool, result: object
+        self, request: WriteRequest, tried: bytes, reply: Reply, limit: Limit, may_wait: bool, result: object
     ) -> None:
         if is_replaced_bucket_failure(result) and self.has_ended(tried):
             self._node.route_put(request, reply, limit)
@@ -160,13 +161,19 @@ class LiveBuckets(Component):
         else:
             reply(result)
 
-    def without_outdated_context(self, request: PutRequest) -> PutRequest:
+    def without_outdated_context(self, request: WriteRequest) -> WriteRequest:
         """If the put's context was read before the bucket was deleted or replaced, swap it for one that matches no
         version. The old vector clock says nothing about the bucket's new contents."""
+        if type(request) is TransactionWrite:
+            write = routed_write(request)
+            renewed = self.without_outdated_context(write)
+            return request if renewed is write else replace(request, write=renewed)
+        if type(request) is FetchAndHold or type(request) is RunPrograms:
+            return request
         seen = request.context
         if seen is None or not seen.key_hash:
             return request
         own = key_hash(storage_key(0, request.bucket, request.key))
         if seen.key_hash == own or not is_same_key(seen.key_hash, own):
             return request
-        return replace(request, context=Context(NO_VERSION if request.condition == IF_UNCHANGED else {}, 0, own))
+        return replace(request, context=Context(NO_VERSION if condition_of(request) == IF_UNCHANGED else {}, 0, own))

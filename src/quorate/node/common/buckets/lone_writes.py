@@ -18,7 +18,7 @@ from quorate.node.common.buckets.messages import ContactAsk, ContactReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.late_write_rules import CONTACT_MS
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteRequest
 
 MEMBERS_ASKED_MAX: Final = 3
 ASK_INTERVAL_MS: Final = 100
@@ -76,7 +76,7 @@ class LoneWrites(Component):
             asked = answer(self._node.peers, member, partial(ContactAsk, bucket=ALL_BUCKETS), CONTACT_MS)
             asked.start(partial(self._on_answer, member, now_ms))
 
-    def delays(self, request: PutRequest, reply: Reply, limit: Limit, caught_up: bool) -> bool:
+    def delays(self, request: WriteRequest, reply: Reply, limit: Limit, caught_up: bool) -> bool:
         """Check that a member has answered recently, before a w=1 write. Returns True if the caller must not run the
         write, because it has been refused, or queued until a member answers.
         """

@@ -11,14 +11,15 @@ from typing import Final
 
 from quorate.base.admission.limit import Limit
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.jobs import Put
+from quorate.dynamo.quorum.jobs import AnyPut
 from quorate.dynamo.requests import GetResult, PutReply, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.net.waits import Wait, pause, run
 from quorate.node.common.context import NodeContext
 from quorate.values.elements.changes import EXCHANGE, PATCH, SAVE_STRING
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of
+from quorate.values.requests import PutRequest, WriteRequest
 from quorate.values.versions.conflicts import must_be_merged
 
 _POLL_MS: Final = 10
@@ -27,10 +28,10 @@ _UNCONFIRMED: Final = Failure(
 )
 
 
-def may_add_sibling(request: PutRequest) -> bool:
-    if not request.changes:
+def may_add_sibling(request: WriteRequest) -> bool:
+    if type(request) is PutRequest:
         return not request.delete
-    return any(one.action in (EXCHANGE, PATCH, SAVE_STRING) and one.value is not None for one in request.changes)
+    return any(one.action in (EXCHANGE, PATCH, SAVE_STRING) and one.value is not None for one in changes_of(request))
 
 
 def count_dispensable_replicas(placement: Placement) -> int:
@@ -38,7 +39,7 @@ def count_dispensable_replicas(placement: Placement) -> int:
     return min([len(side) - majority(len(side)) for side in (placement.read_replicas, *placement.far)])
 
 
-def reply_after_check(node: NodeContext, put: Put) -> PutReply:
+def reply_after_check(node: NodeContext, put: AnyPut) -> PutReply:
     """Return a reply for `put` that reports success only if the conversion cannot drop the write, or one that it
     missed."""
     key, limit, reply = put.key, put.limit, put.reply

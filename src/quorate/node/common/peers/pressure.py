@@ -19,8 +19,8 @@ from quorate.node.common.peers.node_peers import NodePeers
 from quorate.node.common.peers.outages import QUIET_MS
 from quorate.node.common.peers.waiting_clients import ask_senders
 from quorate.values.elements.changes import long_write_ms
-from quorate.values.requests import PutRequest
-from quorate.values.transactions.protocol import is_ordinary
+from quorate.values.request_parts import is_ordinary
+from quorate.values.requests import PutRequest, WriteEnvelope
 
 RECHECK_MS: Final = 100
 """How often a request that is past its time limit checks whether to go on."""
@@ -31,10 +31,9 @@ _TIMED_OUT_MS: Final = 0.3 * REQUEST_TIMEOUT_DEFAULT_MS
 """An attempt that fails after this long has probably timed out: some steps get only a third of the time limit."""
 
 
-def may_outlast_limit(request: PutRequest) -> bool:
+def may_outlast_limit(request: WriteEnvelope) -> bool:
     """True if a write may outlast its time limit. It has no deadline, and no other way to resolve its outcome."""
-    is_commit_step = request.step is not None and not is_ordinary(request.step)
-    has_own_rules = request.operation or request.lock_token or is_commit_step
+    has_own_rules = request.operation or request.lock_token or not is_ordinary(request)
     return not (request.timeout_ms or has_own_rules) and request.origin_node is None and request.delivery is None
 
 
@@ -47,7 +46,7 @@ class NodePressure:
     def capacity(self) -> Capacity:
         return self._parts.load
 
-    def put_limit_ms(self, request: PutRequest, size_bytes: int, changes: int) -> int:
+    def put_limit_ms(self, request: WriteEnvelope, size_bytes: int, changes: int) -> int:
         """A write's time limit: the client's, or else this node's, extended for size and slow disks."""
         default_ms = self._parts.ports.options.request_timeout_ms
         if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:

@@ -5,7 +5,7 @@ An operator can convert a bucket while requests are in flight.
 """
 
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, NOW_CONFLICTS_NONE_ERROR, Code, Failure
 from quorate.dynamo.quorum.jobs import Put
@@ -15,25 +15,9 @@ from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.buckets.new_siblings import may_add_sibling, reply_after_check
 from quorate.node.common.context import NodeContext
 from quorate.node.common.limits.quotas import EVICTION_BEHIND
-from quorate.values.elements.changes import IF_KEY_PRESENT
-from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of, condition_of, is_transactional, needs_leader, uses_hold
+from quorate.values.requests import PutRequest, WriteRequest
 from quorate.values.versions.delete_causes import CAUSES
-
-
-def request_of(put: Put) -> PutRequest:
-    """Return the request of `put`. The cast is safe, because the code in `node/` creates only `PutRequest`s."""
-    return cast(PutRequest, put.request)
-
-
-def is_for_register(request: PutRequest) -> bool:
-    """True if `request` was made for a `conflicts=none` bucket, which may have become always writable since."""
-    if request.delivery is not None or request.step is not None:
-        return True
-    # A TTL change that was made for an always-writable bucket always has `IF_KEY_PRESENT`. So a TTL change without it
-    # was made for a `conflicts=none` bucket.
-    changes = request.changes
-    return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
 
 
 class Admission:
@@ -44,31 +28,31 @@ class Admission:
         self.live_buckets: Final = live_buckets
         self._lone_writes: Final = lone_writes
 
-    def admit(self, put: Put, refusal: Failure | None, has_caught_up: bool) -> bool:
+    def admit(self, put: Put[WriteRequest], refusal: Failure | None, has_caught_up: bool) -> bool:
         """Return True if `put` may proceed now. Otherwise it has been answered, or will be routed again later.
 
         `refusal` is the failure, if any, from the coordinator's own checks. It is replaced by a more specific one if
         `put` needs `conflicts=none` and the bucket is always writable.
         """
-        node, request, bucket = self.node, request_of(put), put.bucket
+        node, request, bucket = self.node, put.request, put.bucket
         if node.view.serves and not bucket.uses_consensus:
-            refusal = _wrong_mode_failure(put, request) or refusal
-        elif request.batch is not None and bucket.uses_consensus:
+            refusal = _wrong_mode_failure(put) or refusal
+        elif bucket.uses_consensus and uses_hold(request):
             refusal = Failure("unavailable", NOW_CONFLICTS_NONE_ERROR)
         if refusal is not None:
             self._refuse(put, refusal)
             return False
-        checks_quota = bucket.is_limited and not put.is_routed and request.step is None and request.delivery is None
+        checks_quota = bucket.is_limited and not (put.is_routed or is_transactional(request) or request.delivery)
         refusal = node.gate.refusal(bucket, request.bucket, request, checks_quota)
         if refusal is not None:
-            self._delay_or_refuse(put, request, refusal)
+            self._delay_or_refuse(put, refusal)
             return False
         if bucket.converting:
             put.w = max(put.w, bucket.w)
             if bucket.refuses_siblings and put.placement.coordinates and may_add_sibling(request):
                 put.reply = reply_after_check(node, put)
-        changes = request.changes
-        if bucket.is_limited and (changes or request.step is not None or node.key_uses.needs_all_writes):
+        changes = changes_of(request)
+        if bucket.is_limited and (type(request) is not PutRequest or node.key_uses.needs_all_writes):
             node.key_uses.note(put.key)  # A removal leaves no time in the record.
         if changes:
             put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
@@ -77,9 +61,9 @@ class Admission:
             return not self._lone_writes.delays(request, put.reply, put.limit, has_caught_up)
         return True
 
-    def _delay_or_refuse(self, put: Put, request: PutRequest, refusal: Failure) -> None:
+    def _delay_or_refuse(self, put: Put[WriteRequest], refusal: Failure) -> None:
         """Let `put` wait if eviction or the disk is only behind. Otherwise answer it with the gate's `refusal`."""
-        node = self.node
+        node, request = self.node, put.request
         route_again = partial(node.route_put, limit=put.limit)
         if refusal is EVICTION_BEHIND:
             may_wait = not (request.timeout_ms or request.operation)
@@ -91,7 +75,7 @@ class Admission:
             return
         self._refuse(put, refusal)
 
-    def _refuse(self, put: Put, failure: Failure) -> None:
+    def _refuse(self, put: Put[WriteRequest], failure: Failure) -> None:
         put.reply(self.node.load.count_failed_put(failure))
 
 
@@ -99,15 +83,17 @@ def needs_consensus_failure(bucket: bytes) -> Failure:
     return Failure("caller", needs_consensus_message(bucket), code=Code.NEEDS_CONSENSUS)
 
 
-def _wrong_mode_failure(put: Put, request: PutRequest) -> Failure | None:
+def _wrong_mode_failure(put: Put[WriteRequest]) -> Failure | None:
     """The failure for a write that needs `conflicts=none` but has reached an always-writable bucket; else None."""
-    if request.condition and not put.is_routed:
+    request = put.request
+    condition = request.condition if type(request) is PutRequest else condition_of(request)
+    if condition and not put.is_routed:
         return needs_consensus_failure(request.bucket)
-    if (request.condition and not _is_own_delete(request)) or is_for_register(request):
+    if (condition and not _is_own_delete(request)) or needs_leader(request):
         return Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)
     return None
 
 
-def _is_own_delete(request: PutRequest) -> bool:
+def _is_own_delete(request: WriteRequest) -> bool:
     """True for a delete with a cause, which works in every kind of bucket (`node.common.conditional_delete`)."""
-    return request.delete and request.content_type in CAUSES
+    return type(request) is PutRequest and request.delete and request.content_type in CAUSES

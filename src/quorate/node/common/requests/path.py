@@ -10,12 +10,12 @@ from quorate.dynamo.quorum.routing import Routing
 from quorate.metadata.placement.regions import format_region
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.peers.pressure import RECHECK_MS
-from quorate.node.common.requests.admission import Admission, request_of
-from quorate.values.elements.changes import adds_data
-from quorate.values.transactions.protocol import is_ordinary
+from quorate.node.common.requests.admission import Admission
+from quorate.values.request_parts import changes_of, data_write_of, is_ordinary, may_grow, value_bytes_of
+from quorate.values.requests import FetchAndHold, WriteRequest
 
 
-class Path(Routing):
+class Path[P: Put[WriteRequest]](Routing[P]):
     """Extends the paper's routing to handle several regions, and a disk that is nearly full."""
 
     def __init__(self, operations: Operations, admission: Admission) -> None:
@@ -24,32 +24,35 @@ class Path(Routing):
         self.node: Final = admission.node
         self.live_buckets: Final = admission.live_buckets
 
-    def _count_write(self, put: Put) -> None:
-        request = request_of(put)
-        self.load.traffic.note_write(put.partition, request.bucket, request.key, put.size_bytes, bool(request.changes))
+    def _count_write(self, put: P) -> None:
+        request = put.request
+        merges = type(request) is FetchAndHold or bool(changes_of(request))
+        self.load.traffic.note_write(put.partition, request.bucket, request.key, put.size_bytes, merges)
 
-    def _may_store(self, put: Put) -> bool:
+    def _has_context(self, put: P) -> bool:
+        write = data_write_of(put.request)
+        return write is not None and write.context is not None
+
+    def _may_store(self, put: P) -> bool:
         """True if this node may coordinate a write of an always-writable bucket, as a replica or as a fallback."""
         bucket, placement = put.bucket, put.placement
         if put.partition in self.node.bootstrap.held_back:
             return False
         return placement.coordinates or (placement.may_act_as_fallback and not bucket.is_strict(placement))
 
-    def _is_read_only_for(self, put: Put) -> bool:
+    def _is_read_only_for(self, put: P) -> bool:
         """True if the node's read-only mode forbids `put`. With a nearly full disk, the node still accepts removals,
         and writes that finish a transaction, a pop (LPOP) or a move (RENAME)."""
         if not super()._is_read_only_for(put):
             return False
-        request = request_of(put)
+        request = put.request
         if self.node.read_only_mode.reason:
             return True
-        if request.delete or request.is_requeue or request.lock_token:
+        if request.lock_token or not may_grow(request):
             return False
-        if request.changes:
-            return any(map(adds_data, request.changes))
-        return bool(request.value) or is_ordinary(request.step)
+        return bool(changes_of(request) or value_bytes_of(request)) or is_ordinary(request)
 
-    def _refusal_as_fallback(self, put: Put) -> Failure | None:
+    def _refusal_as_fallback(self, put: P) -> Failure | None:
         """Return the failure for `put` if this node cannot coordinate it as a fallback, and otherwise None."""
         placement, view = put.placement, self.node.view
         if view.is_member and not placement.may_act_as_fallback and not self._is_read_only_for(put):
@@ -64,7 +67,7 @@ class Path(Routing):
             return BUCKET_REPLACED
         return refusal
 
-    def _forward_put(self, put: Put) -> None:
+    def _forward_put(self, put: P) -> None:
         if not put.is_routed and self.load.ms_since_long_stall() < RECHECK_MS and put.limit.may_extend:
             # First notice the connections that peers have closed. A put sent on one would have an unknown outcome.
             self.ports.scheduler.call_later(RECHECK_MS, partial(self.restart_put, put.request, put.reply, put.limit))

@@ -4,7 +4,7 @@ At most one operation runs for a key. Requests that arrive during it wait, and t
 """
 
 from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Generic, TypeVar
 
 from quorate.base.admission.limit import Limit
 from quorate.base.failure import Failure
@@ -12,9 +12,10 @@ from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.requests import GetRequest
 from quorate.node.common.peers.pressure import RECHECK_MS, NodePressure
-from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts_tree, is_long
+from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, Changes, adopts_tree, is_long
 from quorate.values.leased_writes import takes_data
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of, uses_hold
+from quorate.values.requests import ChangeElements, WriteRequest
 
 _STRING_EDITS_MAX: Final = 32
 """The most APPENDs and SETRANGEs in one operation. Each copies the whole string, and blocks the event loop."""
@@ -25,14 +26,17 @@ _TIMED_OUT_QUEUED_TEXT: Final = (
 _UNACKNOWLEDGED_TEXT: Final = "the write was sent but not acknowledged in time, so it may or may not take effect"
 
 
-class WaitingRequest:
+R_co = TypeVar("R_co", bound=GetRequest | WriteRequest, covariant=True, default=GetRequest | WriteRequest)
+
+
+class WaitingRequest(Generic[R_co]):
     """A request in a key's queue, and its outcome. A request that has to wait gets its own timer."""
 
     reply_kinds: ClassVar[tuple[type, ...]] = ()
 
-    def __init__(self, parts: Parts, request: Any, w: int, limit: Limit, reply: Callable[[Any], None]) -> None:
+    def __init__(self, parts: Parts, request: R_co, w: int, limit: Limit, reply: Callable[[Any], None]) -> None:
         self._parts = parts
-        self.request = request
+        self.request: Final = request
         self.w = w
         self.arrived_ms = parts.ports.clock.monotonic_ms()
         self.limit = limit
@@ -102,6 +106,9 @@ class WaitingRequest:
         pass
 
 
+type WaitingChanges = WaitingRequest[ChangeElements]
+
+
 class KeyQueues:
     """Runs one operation at a time for each key, and queues the requests that arrive during it."""
 
@@ -119,7 +126,7 @@ class KeyQueues:
     def submit(
         self,
         key: bytes,
-        request: Any,
+        request: GetRequest | WriteRequest,
         w: int,
         limit: Limit,
         reply: Callable[[Any], None],
@@ -171,7 +178,7 @@ class KeyQueues:
 def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     """How many requests from the front of the queue one operation can serve.
 
-    A very large write runs alone, and so do a batch and a check of whether a failed pop took effect. In one operation,
+    A very large write runs alone, and so do a hold and a check of whether a failed pop took effect. In one operation,
     no ordinary write may precede a GETDEL, because GETDEL must return a value that is already stored
     (`values.crdt.takes`). A write that replaces a whole collection must be the operation's last. An import may send the
     rest of that collection in later writes, and these recognise the collection by the operation's timestamp. Only its
@@ -179,15 +186,15 @@ def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     """
     patches = count = 0
     has_others = False
-    named: PutRequest | None = None
+    named: Changes | None = None
     for place, one in enumerate(waiting):
         request = one.request
-        if isinstance(request, PutRequest) and (changes := request.changes):
-            if request.batch is not None:
-                return max(1, place)
-            if named is not None and changes != named.changes:
+        if uses_hold(request):
+            return max(1, place)
+        if type(request) is not GetRequest and (changes := changes_of(request)):
+            if named is not None and changes != named:
                 return place
-            named = request if request.forward_id else named
+            named = changes if request.forward_id else named
             patches += int(changes[0].action == PATCH)
             count += len(changes)
             if adopts_tree(changes) or is_long(changes) or patches > _STRING_EDITS_MAX or count > CHANGES_WAITING_MAX:

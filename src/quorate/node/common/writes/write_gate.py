@@ -27,11 +27,12 @@ from quorate.node.common.writes.write_holds import WriteHolds
 from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import takes_data
-from quorate.values.requests import PutRequest, may_grow
-from quorate.values.step_types import Commit, CommitAll, CommitLarge, Guard, Prepare, Reserve, RunBatch
-from quorate.values.transactions.protocol import NO_VERSION, is_ordinary
+from quorate.values.request_parts import changes_of, data_write_of, is_ordinary, may_grow, step_of
+from quorate.values.requests import ChangeElements, RunPrograms, WriteRequest
+from quorate.values.step_types import Commit, CommitAll, CommitLarge, Guard, Prepare, Reserve
+from quorate.values.transactions.protocol import NO_VERSION
 
-WRITING_STEPS: Final = (Prepare, Commit, CommitAll, CommitLarge, RunBatch)
+WRITING_STEPS: Final = (Prepare, Commit, CommitAll, CommitLarge)
 
 
 class WriteGate:
@@ -42,7 +43,7 @@ class WriteGate:
         self._holds: Final = holds
         self._quotas: Final = quotas
 
-    def refusal(self, bucket: BucketView, stored: bytes, request: PutRequest, checks_quota: bool) -> Failure | None:
+    def refusal(self, bucket: BucketView, stored: bytes, request: WriteRequest, checks_quota: bool) -> Failure | None:
         """The failure for a write that must not begin. `stored` is the bucket's name with its epoch.
 
         Quotas apply only once: at the client's node, and to a transaction as a whole (`data.transactions.quotas`).
@@ -77,10 +78,10 @@ class WriteGate:
         return self._view.table_buckets
 
     def expiry_refusal(self, bucket: BucketView, request: ExpiryRequest) -> Failure | None:
-        as_put = PutRequest(request.bucket, request.key, changes=(Change(ASSIGN, EXPIRY, request.expiry_ms),))
-        return self.refusal(bucket, request.bucket, as_put, True)
+        change = ChangeElements(request.bucket, request.key, (Change(ASSIGN, EXPIRY, request.expiry_ms),))
+        return self.refusal(bucket, request.bucket, change, True)
 
-    def refusal_by_name(self, request: PutRequest, checks_quota: bool) -> Failure | None:
+    def refusal_by_name(self, request: WriteRequest, checks_quota: bool) -> Failure | None:
         """Like `refusal`, for a request that the router has not directed to an epoch."""
         view = self._view
         stored = request.bucket
@@ -89,16 +90,18 @@ class WriteGate:
         return self.refusal(view.bucket(stored), stored, request, checks_quota)
 
 
-def _begins_a_write_or_read(put: PutRequest) -> bool:
-    return _begins_a_write(put) or type(put.step) in (Guard, Reserve)
+def _begins_a_write_or_read(request: WriteRequest) -> bool:
+    return _begins_a_write(request) or type(step_of(request)) in (Guard, Reserve)
 
 
-def _begins_a_write(put: PutRequest) -> bool:
-    """True if `put` starts a new write. False if it only finishes an earlier write, or has a condition that can never
-    hold and so cannot change anything."""
-    if put.origin_node is not None and not takes_data(put.changes):
+def _begins_a_write(request: WriteRequest) -> bool:
+    """True if `request` starts a new write. False if it only finishes an earlier write, or has a condition that can
+    never hold and so cannot change anything."""
+    if request.origin_node is not None and not takes_data(changes_of(request)):
         return False
-    if put.step is not None and not is_ordinary(put.step):
-        return type(put.step) in WRITING_STEPS
-    is_never_met = put.condition == IF_UNCHANGED and put.context is not None and put.context.clock == NO_VERSION
-    return put.delivery is None or not is_never_met
+    if not is_ordinary(request):
+        return type(request) is RunPrograms or type(step_of(request)) in WRITING_STEPS
+    write = data_write_of(request)
+    if request.delivery is None or write is None:
+        return True
+    return not (write.condition == IF_UNCHANGED and write.context is not None and write.context.clock == NO_VERSION)

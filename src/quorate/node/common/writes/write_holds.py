@@ -15,7 +15,8 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.base.limits import MIB
 from quorate.base.ports import Clock
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import is_transactional, value_bytes_of
+from quorate.values.requests import WriteRequest
 
 HOLDS_MAX: Final = 64
 WAITING_MAX: Final = 1_024
@@ -35,7 +36,7 @@ _DISK_HOLD_KEY: Final = b":"
 """The key in `WriteHolds.until_ms` for the hold caused by a slow disk. No bucket can have this name."""
 
 Reply = Callable[[Any], None]
-Put = Callable[[PutRequest, Reply], None]
+Put = Callable[[WriteRequest, Reply], None]
 
 
 class WriteHolds:
@@ -45,7 +46,7 @@ class WriteHolds:
         self._clock = clock
         self.until_ms: dict[bytes, float] = {}
         """Maps a bucket to the monotonic time at which its hold ends. It is usually empty."""
-        self._waiting_writes: deque[tuple[float, Put, PutRequest, Reply]] = deque()
+        self._waiting_writes: deque[tuple[float, Put, WriteRequest, Reply]] = deque()
         self._waiting_bytes = 0
 
     def hold(self, bucket: bytes, duration_ms: int) -> bool:
@@ -69,22 +70,22 @@ class WriteHolds:
             self.until_ms.pop(_DISK_HOLD_KEY, None)
         while self._waiting_writes and (not behind or self._waiting_writes[0][0] <= self._clock.monotonic_ms()):
             _, put, request, reply = self._waiting_writes.popleft()
-            self._waiting_bytes -= len(request.value)
+            self._waiting_bytes -= value_bytes_of(request)
             if behind:
                 reply(_DISK_BEHIND_FAILURE)
             else:
                 put(request, reply)
 
-    def delays(self, put: Put, request: PutRequest, reply: Reply) -> bool:
+    def delays(self, put: Put, request: WriteRequest, reply: Reply) -> bool:
         """Queue the write if the disk is behind, and return True if it was queued. Writes that can be retried by id,
         steps of transactions and writes with their own deadline are never queued."""
-        if request.timeout_ms or request.operation or request.step is not None or request.delivery is not None:
+        if request.timeout_ms or request.operation or is_transactional(request) or request.delivery is not None:
             return False
         has_room = len(self._waiting_writes) < WAITING_MAX and self._waiting_bytes < WAITING_BYTES_MAX
         if not has_room or self.refusal(request.bucket) is not _DISK_BEHIND_FAILURE:
             return False
         self._waiting_writes.append((self._clock.monotonic_ms() + WAIT_MS_MAX, put, request, reply))
-        self._waiting_bytes += len(request.value)
+        self._waiting_bytes += value_bytes_of(request)
         return True
 
     def refusal(self, bucket: bytes) -> Failure | None:

@@ -1,7 +1,8 @@
 """Runs a program batch at a group's leader. `programs` runs each of its programs.
 
-A batch travels as a put of a *batch key*, a tombstone in the same group, so it is forwarded and retried like any write.
-Its writes and its stored replies form one log entry, so it takes effect once, even if the group is split later.
+A batch travels as a `RunPrograms`, which is forwarded and retried like any write. Its replies are stored in a *batch
+key*, a tombstone in the same group. They form one log entry with its writes, so the batch takes effect once, even if
+the group is split later.
 
 The programs of one connection form a *sequence*. The leader runs a prefix of each sequence, and says why it stopped.
 The sender has at most one batch under way for a connection, so the leader keeps no state to preserve the order.
@@ -27,7 +28,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.groups.programs import NOT_RUN, GroupKeys
-from quorate.values.requests import Delivery, PutRequest
+from quorate.values.requests import Delivery, RunPrograms
 from quorate.values.transactions.protocol import DECLINED, NEXT_BATCH, OWN_BATCH, ProgramBatch, RunsPrograms
 from quorate.values.versions.contexts import time_of
 
@@ -124,7 +125,7 @@ class ProgramBatchRun:
             self._run_program(program)
             self._keys.drop_program()
 
-    def conclude(self, request: PutRequest) -> tuple[PutResult, list[KeyWrite]]:
+    def conclude(self, request: RunPrograms) -> tuple[PutResult, list[KeyWrite]]:
         """Return the result of the batch's put, and the keys that the batch may have written."""
         keys = self._keys
         is_valid, writes = not keys.unloaded and keys.close_values(), keys.used()

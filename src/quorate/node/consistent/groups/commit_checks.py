@@ -12,8 +12,10 @@ from quorate.node.consistent.proposals import may_have_dropped_completion
 from quorate.replica.consensus.tail import Tail
 from quorate.values.consensus.next_values import ConsensusValue, Result
 from quorate.values.plain.operations import OUTCOME_FORGOTTEN
-from quorate.values.requests import Delivery, PutRequest
+from quorate.values.request_parts import condition_of
+from quorate.values.requests import Delivery
 from quorate.values.transactions.intents import Blocked
+from quorate.values.transactions.protocol import CommitPart
 from quorate.values.versions.contexts import context_of
 
 
@@ -33,7 +35,7 @@ def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes
     return not (has_ended or node.read_only_mode.no_growth_reason)
 
 
-def passes_gate(node: NodeContext, puts: dict[bytes, PutRequest]) -> bool:
+def passes_gate(node: NodeContext, puts: dict[bytes, CommitPart]) -> bool:
     """False if a bucket refuses one of a commit's other puts. With intents, that put then gets its own error."""
     return all(node.gate.refusal(node.view.bucket(put.bucket), put.bucket, put, False) is None for put in puts.values())
 
@@ -52,11 +54,11 @@ def result_without_running(
     return earlier
 
 
-def is_outdated(put: PutRequest, value: ConsensusValue) -> bool:
+def is_outdated(put: CommitPart, value: ConsensusValue) -> bool:
     """True if another transaction holds the key, or if it has changed since the transaction of `put` read it."""
     if value.pending is not None and value.pending.intent is not None:
         return True
-    if not put.condition:
+    if not condition_of(put):
         return False
     value.delete_if_expired()
     return put.context is None or put.context.clock != context_of(value.record).clock

@@ -13,7 +13,7 @@ leader. The voters apply its entry in steps too.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final
+from typing import Final, TypeGuard
 
 import msgspec
 from msgspec.structs import replace
@@ -41,10 +41,20 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.lock_table import LockTable
 from quorate.values.consensus.next_values import Result
 from quorate.values.elements.changes import are_well_formed
+from quorate.values.flat_writes import decode_write
 from quorate.values.pages.incremental_write import NeedsSteps
 from quorate.values.pages.layout import is_paged
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of, step_of
+from quorate.values.requests import (
+    ChangeElements,
+    DataWrite,
+    PutRequest,
+    TransactionStep,
+    TransactionWrite,
+    WriteRequest,
+)
 from quorate.values.step_types import CommitAll, CommitLarge, Validate
+from quorate.values.transactions.protocol import CommitPart
 
 NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
 """The reply to a commit that cannot be done in one round, and must store a pending write (*intent*) in each key first.
@@ -59,12 +69,15 @@ _BYTES_PER_CHANGE: Final = 1_024
 """Handling this much of a record takes about as long as one change."""
 _ROOM_POLL_MS: Final = 5
 
-_decode_put: Final = msgspec.msgpack.Decoder(PutRequest).decode
 _split_puts: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class _NeedsIntents(Exception):
     pass
+
+
+def _is_commit_part(request: WriteRequest) -> TypeGuard[CommitPart]:
+    return type(request) is PutRequest or isinstance(request, ChangeElements) or type(step_of(request)) is Validate
 
 
 class GroupCommit:
@@ -77,7 +90,8 @@ class GroupCommit:
         lock_table: LockTable,
         leader: Leader,
         one: WaitingRequest,
-        begin: Callable[[bytes, PutRequest], KeyWrite | None],
+        request: TransactionWrite,
+        begin: Callable[[bytes, CommitPart], KeyWrite | None],
     ) -> None:
         """`begin` prepares a key for its put, or returns None if the leader cannot use that key without a wait. Raises
         `CallerError`."""
@@ -86,13 +100,15 @@ class GroupCommit:
         self._lock_table = lock_table
         self._leader = leader
         self.waiting = one
-        self._step: CommitAll | CommitLarge = one.request.step
-        self.takes_steps = type(self._step) is CommitLarge
+        self.request: Final = request
+        assert isinstance(request.step, CommitAll | CommitLarge)
+        self.step: Final = request.step
+        self.takes_steps = type(self.step) is CommitLarge
         self._begin_key_write = begin
         self.decoded_puts = {} if self.takes_steps else dict(self._decode_puts())
         """The other keys' puts by storage key, unless they are decoded in steps. A `Validate` only checks a version."""
-        self._puts: list[PutRequest] = []
-        self._samples: dict[tuple[bytes, bool], tuple[bytes, PutRequest]] = {}
+        self._puts: list[CommitPart] = []
+        self._samples: dict[tuple[bytes, bool], tuple[bytes, CommitPart]] = {}
         """For each bucket, one key that is written and one that is only read. The bucket's rules may change."""
         self._outdated_keys: set[bytes] = set()
         self._work_in_step = 0
@@ -133,9 +149,10 @@ class GroupCommit:
         result = self._refusal() or await self._run_puts()
         if not (isinstance(result, PutResult) and result.done):
             return result
-        commit = self.waiting.request
+        commit = self.request
+        assert commit.delivery is not None, "a commit without a number is refused"
         primary.value.complete(commit.delivery, commit, result)
-        if self._step.is_traced:
+        if self.step.is_traced:
             mark_transaction([write for write in self.writes if write.value.dot is not None])
         if not self.takes_steps:
             return result
@@ -147,33 +164,35 @@ class GroupCommit:
 
     def _has_log_moved(self) -> bool:
         """True if the commit depends on a position in the log, and the log no longer ends there."""
-        step = self._step
+        step = self.step
         if not isinstance(step, CommitAll) or not step.log_position:
             return False
         return bool(self._leader.records) or step.log_position != log_position_hash(self._leader.tail)
 
-    def _decode_puts(self) -> Iterable[tuple[bytes, PutRequest]]:
+    def _decode_puts(self) -> Iterable[tuple[bytes, CommitPart]]:
         view = self._node.view
         try:
-            for encoded in _split_puts(self._step.puts):
-                put: PutRequest = _decode_put(encoded)
-                if not are_well_formed(put.changes):
+            for encoded in _split_puts(self.step.puts):
+                put = decode_write(encoded)
+                if view.has_bucket_epochs:
+                    put = self._live_buckets.without_outdated_context(put)
+                if not (_is_commit_part(put) and are_well_formed(changes_of(put))):
                     raise CallerError("a commit contains invalid changes")
                 partition = self._node.place(view.bucket(put.bucket), put.bucket, put.key)[0]
                 key = storage_key(partition, put.bucket, put.key)
-                yield key, self._live_buckets.without_outdated_context(put) if view.has_bucket_epochs else put
+                yield key, put
         except msgspec.DecodeError as error:
             raise CallerError(f"a commit cannot be decoded: {error}") from error
 
     async def _read_keys(self, primary: KeyWrite) -> bool:
         """Read each key, and check its version. Returns False if the commit needs intents."""
-        self._add_key(replace(self.waiting.request, step=None, delivery=None), primary)
+        self._add_key(replace(self.request.write, bucket=self.request.bucket, delivery=None), primary)
         size_bytes = primary.size_bytes
         for key, put in self._decode_puts() if self.takes_steps else self.decoded_puts.items():
             write = self._begin_key_write(key, put)
             if write is None or size_bytes > ONE_ROUND_RECORDS_BYTES_MAX or len(self.writes) == KEYS_MAX:
                 return False
-            self._samples[put.bucket, put.step is None] = (key, put)
+            self._samples[put.bucket, type(put) is TransactionStep] = (key, put)
             if not self._add_key(put, write) and self.takes_steps:
                 break
             size_bytes += write.size_bytes
@@ -181,7 +200,7 @@ class GroupCommit:
                 await self._pause(0)
         return size_bytes <= ONE_ROUND_RECORDS_BYTES_MAX
 
-    def _add_key(self, put: PutRequest, write: KeyWrite) -> bool:
+    def _add_key(self, put: CommitPart, write: KeyWrite) -> bool:
         """Returns False if the key has changed since the transaction read it."""
         self._puts.append(put)
         self.writes.append(write)
@@ -202,7 +221,7 @@ class GroupCommit:
         changed = [
             position
             for position, write in enumerate(self.writes)
-            if write.key in self._outdated_keys or self._lock_table.is_locked_by_other(write.key, self._step.ticket)
+            if write.key in self._outdated_keys or self._lock_table.is_locked_by_other(write.key, self.step.ticket)
         ]
         return _refusal_for(changed[:ONE_ROUND_KEYS_MAX]) if changed else None
 
@@ -212,7 +231,7 @@ class GroupCommit:
         for position in [*range(1, len(self.writes)), 0]:
             put = self._puts[position]
             write = self.writes[position]
-            if type(put.step) is Validate:
+            if type(put) is TransactionStep:
                 continue
             result = await self._run_put_in_steps(put, write) if self.takes_steps else write.value.apply(put)
             if isinstance(result, Failure):
@@ -221,7 +240,7 @@ class GroupCommit:
                 return _refusal_for([position])
             if not put.condition:
                 outcomes.append(result.outcomes[0] if result.outcomes else None)
-            if self._fills_step(write, len(put.changes)):
+            if self._fills_step(write, len(changes_of(put))):
                 await self._pause(0)
         if self.takes_steps and outcomes.count(None) == len(outcomes):
             outcomes.clear()  # The primary's completion record would store one for each key of a large MSET.
@@ -243,7 +262,7 @@ class GroupCommit:
         self._work_in_step += 1 + changes + write.size_bytes // _BYTES_PER_CHANGE
         return self.takes_steps and self._work_in_step >= CHANGES_PER_STEP_MAX
 
-    async def _run_put_in_steps(self, put: PutRequest, write: KeyWrite) -> Result:
+    async def _run_put_in_steps(self, put: DataWrite, write: KeyWrite) -> Result:
         value = write.value
         marker = write.events.marker
         value.pages.requires_steps = bool(value.fanout)

@@ -22,11 +22,11 @@ from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.quorum.jobs import Job as Request
 from quorate.dynamo.quorum.operations import Operations
-from quorate.dynamo.requests import PutReply, PutResult
+from quorate.dynamo.requests import GetRequest, PutReply, PutResult
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.node.common.peers.pressure import RESENT_BYTES_MAX
-from quorate.node.common.requests.admission import Admission, request_of
+from quorate.node.common.requests.admission import Admission
 from quorate.node.common.requests.path import Path
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.executor import Job, no_majority_text
@@ -39,8 +39,8 @@ from quorate.node.consistent.lock_table import LockTable
 from quorate.values.consensus.completions import ForwardedWrites
 from quorate.values.elements.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.requests import PutRequest
-from quorate.values.transactions.protocol import is_ordinary
+from quorate.values.request_parts import changes_of, is_ordinary
+from quorate.values.requests import ExpiryByConsensus, WriteRequest
 
 _LEADER_BUSY_FAILURE: Final = Failure("overloaded", "the leader of the key's replicas is busy; try again")
 
@@ -49,12 +49,12 @@ class KeyLocks(Protocol):
     """The key locks of commands such as RENAME. They matter here because such a command may have begun while its bucket
     was still always writable."""
 
-    def with_lock_retries(self, request: PutRequest, limit: Limit, reply: PutReply) -> PutReply: ...
+    def with_lock_retries(self, request: WriteRequest, limit: Limit, reply: PutReply) -> PutReply: ...
 
-    def admit(self, put: Put, request: PutRequest) -> bool: ...
+    def admit(self, put: Put[WriteRequest]) -> bool: ...
 
 
-class GroupPath(Path):
+class GroupPath(Path[Put[WriteRequest]]):
     """Queues each key's requests at the leader of its group."""
 
     def __init__(self, operations: Operations, admission: Admission, locks: KeyLocks) -> None:
@@ -70,7 +70,7 @@ class GroupPath(Path):
         """Propose the key's waiting requests together, except those that must wait for a transaction's lock."""
         others: list[WaitingRequest] = []
         for one in requests:
-            if type(one.request) is PutRequest and one.request.origin_node is not None:
+            if type(one.request) is not GetRequest and one.request.origin_node is not None:
                 # The sender prepared this pop while the bucket was still always writable. The bucket now has
                 # `conflicts=none`, so refuse the pop.
                 one.answer(self.load.count_failed_put(Failure("unavailable", NOW_CONFLICTS_NONE_ERROR)))
@@ -170,29 +170,29 @@ class GroupPath(Path):
 
     # --- writes ---
 
-    def _admit(self, put: Put, refusal: Failure | None) -> bool:
+    def _admit(self, put: Put[WriteRequest], refusal: Failure | None) -> bool:
         if not self.admission.admit(put, refusal, False):
             return False
-        request = request_of(put)
-        if not put.is_routed and request.changes:
+        request = put.request
+        if not put.is_routed and changes_of(request):
             put.reply = self._locks.with_lock_retries(request, put.limit, put.reply)
         return True
 
-    def coordinate_put(self, put: Put) -> None:
-        request = request_of(put)
-        if not request.changes or self._locks.admit(put, request):
+    def coordinate_put(self, put: Put[WriteRequest]) -> None:
+        request = put.request
+        if not changes_of(request) or self._locks.admit(put):
             self.node.queues.submit(put.key, request, put.w, put.limit, put.reply)
 
-    def _is_good_coordinator(self, put: Put) -> bool:
+    def _is_good_coordinator(self, put: Put[WriteRequest]) -> bool:
         return not self._is_read_only_for(put) and self.groups.leads(put.placement, put.key, put.is_routed)
 
-    def _forward_put(self, put: Put) -> None:
+    def _forward_put(self, put: Put[WriteRequest]) -> None:
         if self._must_refuse_forward(put):
             put.reply(self._cannot_serve_failure(put))
             return
         # Only the client's node may resend a write. Otherwise an earlier attempt could still take effect after a later
         # one was refused.
-        delivery = request_of(put).delivery
+        delivery = put.request.delivery
         is_relayed = delivery is not None and (put.is_routed or delivery.member != self.ports.number)
         self._assign_sequence_number(put)
         targets, may_lead = self._targets(put)
@@ -200,22 +200,22 @@ class GroupPath(Path):
         if is_relayed and delivery is not None and delivery.attempt and challenge.on_repeated():
             self._take_lead_or_fail_put(challenge, put)
             return
-        policy = WriteRepeatPolicy(self.view, challenge, put, request_of(put), may_lead, is_relayed)
+        policy = WriteRepeatPolicy(self.view, challenge, put, may_lead, is_relayed)
         forward = ForwardOperation(self.parts, put, targets, policy)
         forward.start(partial(self._take_lead_or_fail_put, challenge), self.restart_put)
 
-    def _assign_sequence_number(self, put: Put) -> None:
+    def _assign_sequence_number(self, put: Put[WriteRequest]) -> None:
         """Give a write a sequence number, by which the leader recognises a retry (`completions`). The steps of
         transactions need none."""
-        node, request = self.node, request_of(put)
-        if not request.operation and request.delivery is None and is_ordinary(request.step):
+        node, request = self.node, put.request
+        if not request.operation and request.delivery is None and is_ordinary(request):
             put.request, put.reply = self.deliveries.open(
                 request, put.reply, node.storage.epochs.born, node.view.version
             )
             if put.limit.may_extend and put.size_bytes <= RESENT_BYTES_MAX:
-                put.reply = ResentWrite(node, request_of(put), put.reply, put.limit).on_result
+                put.reply = ResentWrite(node, put.request, put.reply, put.limit).on_result
 
-    def _take_lead_or_fail_put(self, challenge: LeaderChallenge, put: Put) -> None:
+    def _take_lead_or_fail_put(self, challenge: LeaderChallenge, put: Put[WriteRequest]) -> None:
         if put.placement.coordinates and self._is_read_only_for(put):
             self._put_as_fallback(put)
         elif challenge.replace_target():
@@ -228,7 +228,7 @@ class GroupPath(Path):
 
 
 def change_consensus_expiry(
-    put: Callable[[PutRequest, PutReply], None],
+    put: Callable[[ExpiryByConsensus, PutReply], None],
     request: ExpiryRequest,
     reply: Callable[[ExpiryResult | Failure], None],
 ) -> None:
@@ -246,11 +246,11 @@ def change_consensus_expiry(
     action, condition = (GET_AND_EXPIRE, IF_PRESENT) if request.strings_only else (ASSIGN, ALWAYS)
     changes = (Change(action, EXPIRY, request.expiry_ms, request.conditions),)
     put(
-        PutRequest(
+        ExpiryByConsensus(
             request.bucket,
             request.key,
+            changes,
             timeout_ms=request.timeout_ms,
-            changes=changes,
             condition=condition,
             publication=request.publication,
         ),

@@ -32,7 +32,8 @@ from quorate.replica.consensus.tail import Tail, is_same_term
 from quorate.values.consensus.next_values import ConsensusValue, Result
 from quorate.values.consensus.record_types import NO_BALLOT, Ballot
 from quorate.values.plain.results import get_result
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import data_write_of, step_of
+from quorate.values.requests import PutRequest, WriteEnvelope, WriteRequest
 from quorate.values.transactions.intents import Blocked
 from quorate.values.transactions.protocol import Publication, Publisher, is_repeatable
 
@@ -41,23 +42,24 @@ _PUBLICATION_BYTES_MAX: Final = 2 * SCRIPT_DATA_BYTES_MAX
 _RECONNECT_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
 
 
-def is_new(request: PutRequest, value: ConsensusValue) -> bool:
+def is_new(request: WriteEnvelope, value: ConsensusValue) -> bool:
     """True unless this put is known to have run before."""
     if request.operation in value.operations:
         return False
     return request.delivery is None or value.earlier(request.delivery) is None
 
 
-def is_repeated_silently(request: PutRequest) -> bool:
+def is_repeated_silently(request: WriteRequest) -> bool:
     """True if only an unchanged record shows that this put has run before."""
-    return bool(request.operation) or not is_repeatable(request.step)
+    return bool(request.operation) or not is_repeatable(step_of(request))
 
 
-def publications_of(request: PutRequest, result: Result | Blocked, value: ConsensusValue) -> list[Publication]:
-    if not isinstance(result, PutResult) or not result.done:
+def publications_of(request: WriteRequest, result: Result | Blocked, value: ConsensusValue) -> list[Publication]:
+    write = data_write_of(request)
+    if write is None or not isinstance(result, PutResult) or not result.done:
         return []
-    is_gone = bool(request.changes) and not get_result(value.record, 0, value.now_ms()).found
-    return [Publication(request.publication, (request, result), is_gone)]
+    is_gone = type(write) is not PutRequest and not get_result(value.record, 0, value.now_ms()).found
+    return [Publication(write.publication, (write, result), is_gone)]
 
 
 class Publications:

@@ -3,7 +3,7 @@
 `may_lead` is True on a voter that can take over. Such a voter asks only the leader. Other nodes try each voter in turn.
 """
 
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -17,7 +17,8 @@ from quorate.dynamo.ring.view import ClusterView, Placement
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
 from quorate.node.consistent.groups.service import Groups
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import step_of
+from quorate.values.requests import WriteEnvelope, WriteRequest
 from quorate.values.transactions.protocol import is_repeatable, may_wait
 
 _ATTEMPTS_PER_FORWARD: Final = 16
@@ -98,14 +99,14 @@ class WriteRepeatPolicy(RepeatById):
         self,
         view: ClusterView,
         challenge: LeaderChallenge,
-        put: Put,
-        request: PutRequest,
+        put: Put[WriteRequest],
         may_lead: bool,
         is_relayed: bool,
     ) -> None:
-        super().__init__(put, request)
+        super().__init__(put)
+        request = put.request
         self._view, self._challenge, self._placement, self._may_lead = view, challenge, put.placement, may_lead
-        step = request.step
+        step = step_of(request)
         # Never resend a transaction's commit. Another transaction could block the second attempt, which would then not
         # learn that the first had succeeded.
         self._is_numbered = request.delivery is not None and is_repeatable(step) and not is_relayed
@@ -123,13 +124,13 @@ class WriteRepeatPolicy(RepeatById):
         """Return False: the client's node resends the write instead (`resends`)."""
         return False
 
-    def as_repeat(self, request: Any) -> Any:
+    def as_repeat(self, request: WriteEnvelope) -> WriteEnvelope:
         delivery = request.delivery
         if delivery is None:
             return super().as_repeat(request)
         return replace(request, delivery=replace(delivery, attempt=delivery.attempt + self._attempt_step))
 
-    def to_restart(self, request: Any) -> Any:
+    def to_restart(self, request: WriteEnvelope) -> WriteEnvelope:
         is_unsent = request.delivery is not None and not request.delivery.attempt
         if is_unsent and not self._view.bucket(request.bucket).uses_consensus:
             return replace(request, delivery=None)

@@ -16,7 +16,7 @@ from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.node.common.context import NodeContext
 from quorate.node.common.peers.pressure import RECHECK_MS
-from quorate.values.requests import PutRequest
+from quorate.values.requests import WriteRequest
 from quorate.values.transactions.protocol import refused_put
 
 _ATTEMPTS_PER_SEND: Final = 1_000
@@ -26,7 +26,7 @@ _ATTEMPTS_PER_SEND: Final = 1_000
 class ResentWrite:
     """A numbered write at its client's node."""
 
-    def __init__(self, node: NodeContext, request: PutRequest, reply: PutReply, limit: Limit) -> None:
+    def __init__(self, node: NodeContext, request: WriteRequest, reply: PutReply, limit: Limit) -> None:
         self._node = node
         self._request = request
         self._reply = reply

@@ -25,7 +25,7 @@ from quorate.replica.consensus.messages import REPLIES_MAX, LeaderSynced
 from quorate.replica.consensus.tail import Tail
 from quorate.values.consensus.read_leases import ReadLease
 from quorate.values.consensus.record_types import Ballot
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import step_of
 from quorate.values.transactions.protocol import is_repeatable
 
 EARLY_REPLY_BYTES_MAX: Final = 1 * MIB
@@ -70,19 +70,19 @@ def repeating_sender(one: WaitingRequest) -> Forwarder | None:
     request = one.request
     if not isinstance(sender, Forwarder) or type(one.outcome) not in (GetResult, PutResult):
         return None
-    if not isinstance(request, PutRequest):
+    if type(request) is GetRequest:
         return sender
     delivery = request.delivery
     is_first = delivery is not None and delivery.member == sender.member and not delivery.attempt
-    return sender if is_first and is_repeatable(request.step) else None
+    return sender if is_first and is_repeatable(step_of(request)) else None
 
 
 def answer_request(node: NodeContext, one: WaitingRequest) -> None:
     if not one.answered:  # It may have timed out during its round.
-        measures, is_put = node.load.measures, isinstance(one.request, PutRequest)
+        measures, is_put = node.load.measures, type(one.request) is not GetRequest
         outcome = outcome_of(one.outcome) if not is_put and isinstance(one.outcome, GetResult) else "ok"
         (measures.puts if is_put else measures.gets)[outcome] += 1
-        if isinstance(one.request, GetRequest) and one.request.is_internal:
+        if type(one.request) is GetRequest and one.request.is_internal:
             measures.internal_gets[outcome] += 1
         histogram = measures.put_latency if is_put else measures.get_latency
         histogram.record(node.ports.clock.monotonic_ms() - one.arrived_ms)

@@ -11,6 +11,7 @@ from typing import Any, Final
 from quorate.base.admission.limit import FORMER_LEADER
 from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import INTERNAL_ERROR, NOW_ALWAYS_WRITABLE_ERROR, Code
+from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import Placement
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED, LiveBuckets
@@ -40,7 +41,6 @@ from quorate.replica.consensus.record_edits import restore_records
 from quorate.replica.consensus.record_store import Held
 from quorate.replica.consensus.tail import Tail
 from quorate.values.consensus.record_types import NO_BALLOT
-from quorate.values.requests import PutRequest
 
 CHECK_INTERVAL_MS: Final = 50.0
 _NEEDS_ALL_REPLICAS: Final = "conflicts is being changed, so every replica is needed, and cannot be reached: "
@@ -264,7 +264,7 @@ class Groups:
         voters = self.voters_of(placement)
         # A read-only leader fails writes but still serves reads, as the other disks may be full too.
         if why := node.read_only_mode.reason:
-            writes = [one for one in job.requests if isinstance(one.request, PutRequest)]
+            writes = [one for one in job.requests if type(one.request) is not GetRequest]
             fail(node, writes, "unavailable", f"this node is read-only: {why}")
             job.requests = [one for one in job.requests if not one.answered]
         if not job.requests:
@@ -308,7 +308,7 @@ class Groups:
         for one in job.requests:
             one.begun = True
             limit = one.limit.branch(FORMER_LEADER)
-            if isinstance(one.request, PutRequest):
+            if type(one.request) is not GetRequest:
                 node.route_put(one.request, one.answer, limit)
             else:
                 node.get(one.request, one.answer, limit)

@@ -19,7 +19,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.steps import send, send_to_all
 from quorate.values.intent_types import CommitRecord, KeyName
-from quorate.values.requests import PutRequest
+from quorate.values.requests import TransactionStep
 from quorate.values.step_types import Apply, Forget
 
 FORGET_AFTER_MS: Final = 3_000
@@ -126,4 +126,4 @@ class OwnCommitRecords:
         ):
             finished.append(commit_record.transaction)
         if finished:
-            await send(self._node, PutRequest(*primary, step=Forget(finished=tuple(finished))))
+            await send(self._node, TransactionStep(*primary, Forget(finished=tuple(finished))))

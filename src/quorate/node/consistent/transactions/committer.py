@@ -41,9 +41,10 @@ from quorate.node.consistent.transactions.steps import (
 )
 from quorate.node.consistent.watches import Watches
 from quorate.values.consensus.completions import ForwardedWrites
-from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
+from quorate.values.elements.changes import long_write_ms
 from quorate.values.intent_types import CommitRecord, Intent, KeyName
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of, condition_of, with_step
+from quorate.values.requests import DataWrite, PutRequest, TransactionStep, WriteEnvelope
 from quorate.values.step_types import (
     Abort,
     Apply,
@@ -58,6 +59,7 @@ from quorate.values.step_types import (
 from quorate.values.transactions.protocol import (
     ABORTED,
     COMMITTED,
+    CommitPart,
     CommitRequest,
     CommitResult,
     primary_of,
@@ -152,14 +154,14 @@ class Committer:
         timeout_ms = min(2 * most_ms, limits.REQUEST_TIMEOUT_MAX_MS)
         lease_ms = min(lease_ms + self._rounds_allowance_ms(), most_ms)
         step = Reserve(self._node.ports.number, ticket, lease_ms, may_speculate)
-        request = PutRequest(*in_live_epoch(self._node, key), timeout_ms=timeout_ms, step=step)
+        request = TransactionStep(*in_live_epoch(self._node, key), step, timeout_ms=timeout_ms)
         self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
         """Release the locks that `ticket` holds on `keys`."""
         run(send_to_all(self._node, [in_live_epoch(self._node, key) for key in keys], Release(ticket=ticket)))
 
-    def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
+    def label[W: WriteEnvelope](self, request: W) -> tuple[W, Callable[[], None]]:
         """Number a put, so that its retries count as one write. Call the returned function after the last retry."""
         node = self._node
         born = node.storage.epochs.born
@@ -171,7 +173,7 @@ class Committer:
         request, close = self._forwarded_writes.open(request, lambda result: None, born, version)
         return request, lambda: close(None)
 
-    def inquiry(self, labelled: PutRequest) -> PutRequest:
+    def inquiry(self, labelled: WriteEnvelope) -> PutRequest:
         """Build a put that checks whether the put `labelled` was applied, and otherwise ensures that it never runs."""
         view = self._node.view
         delivery = labelled.delivery
@@ -244,7 +246,7 @@ class _CommitAttempt:
     """One attempt to commit a transaction. Each attempt has its own transaction id."""
 
     def __init__(
-        self, node: NodeContext, request: CommitRequest, primary: PutRequest, rounds_ms: int, limit_ms: int
+        self, node: NodeContext, request: CommitRequest, primary: DataWrite, rounds_ms: int, limit_ms: int
     ) -> None:
         self._node = node
         self._request = request
@@ -266,7 +268,7 @@ class _CommitAttempt:
         """The keys whose intents hold a write."""
         self.prepared: list[KeyName] = []
         """The keys that may have an intent."""
-        self.changes_max = max([len(write.changes) for write in request.writes if write is not primary], default=0)
+        self.changes_max = max([len(changes_of(write)) for write in request.writes if write is not primary], default=0)
         """The largest number of changes in any one intent."""
         # A chunk above the node's own limit would be refused in part, in every attempt.
         self.chunk_keys = min(keys_per_chunk(request.writes), max(1, node.load.limit() // 2))
@@ -281,18 +283,18 @@ class _CommitAttempt:
         guard = Guard(self.intent, request.ticket)
         seen = request.reads
 
-        def guards(keys: Sequence[KeyName]) -> list[PutRequest]:
-            return [PutRequest(*key, context=seen[key], condition=IF_UNCHANGED, step=guard) for key in keys]
+        def guards(keys: Sequence[KeyName]) -> list[CommitPart]:
+            return [TransactionStep(*key, guard, context=seen[key]) for key in keys]
 
-        puts = others + await convert_in_slices(node, list(seen), guards)
-        ordered: Iterable[PutRequest] = puts
+        puts: list[CommitPart] = [*others, *await convert_in_slices(node, list(seen), guards)]
+        ordered: Iterable[CommitPart] = puts
         # Sort the puts by key, unless all of them are unconditional. In that case, keep the order that the caller
         # chose.
-        if any(put.condition for put in puts):
+        if any(map(condition_of, puts)):
             ordered = heapq.merge(
                 *await convert_in_slices(node, puts, lambda part: [sorted(part, key=_key_name_of)]), key=_key_name_of
             )
-        left = (put if put.step is guard else replace(put, step=step) for put in ordered)
+        left = (put if type(put) is TransactionStep else with_step(put, step) for put in ordered)
         while chunk := list(islice(left, self.chunk_keys)):
             if self._elapsed_ms() > self._limit_ms:
                 return _RETRY_RESULT
@@ -302,9 +304,9 @@ class _CommitAttempt:
                 return result
         return None
 
-    def _note_answers(self, puts: list[PutRequest], answers: list[StepResult]) -> CommitResult | Failure | None:
+    def _note_answers(self, puts: Sequence[WriteEnvelope], answers: list[StepResult]) -> CommitResult | Failure | None:
         """Note which puts may have stored an intent. Return None if all did, or else the result of this attempt."""
-        refused: list[PutRequest] = []
+        refused: list[WriteEnvelope] = []
         failure = None
         for put, answer in zip(puts, answers, strict=True):
             if isinstance(answer, PutResult):
@@ -331,9 +333,9 @@ class _CommitAttempt:
             return _RETRY_RESULT
         step = Commit(self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)
         since_sent = _start_stopwatch(self._node)
-        put = replace(self._primary, step=step, publication=self._request.publication)
+        put = with_step(replace(self._primary, publication=self._request.publication), step)
         if len(self.written) > limits.ISOLATED_KEYS_MAX:  # The commit record takes a while to encode and to store.
-            usual_ms = long_write_ms(self._node.ports.options.request_timeout_ms, len(put.changes))
+            usual_ms = long_write_ms(self._node.ports.options.request_timeout_ms, len(changes_of(put)))
             put = replace(put, timeout_ms=usual_ms + len(self.written) // _KEYS_RECORDED_PER_MS_MIN)
         answer: StepResult = await send(self._node, put)
         if isinstance(answer, PutResult):
@@ -369,19 +371,19 @@ def _start_stopwatch(node: NodeContext) -> Callable[[], float]:
     return lambda: max(clock.monotonic_ms() - monotonic_ms, clock.wall_ms() - wall_ms)
 
 
-def _name_sizes(writes: Sequence[PutRequest]) -> list[int]:
+def _name_sizes(writes: Sequence[DataWrite]) -> list[int]:
     """Return the length of each write's bucket name plus key."""
     return [len(write.bucket) + len(write.key) for write in writes]
 
 
-def _candidates_for_primary(writes: Sequence[PutRequest]) -> list[PutRequest]:
+def _candidates_for_primary(writes: Sequence[DataWrite]) -> list[DataWrite]:
     """Return the write that would be the primary among `writes`, as a list of one. Empty if none is conditional."""
     return [primary_of(writes)] if any(write.condition for write in writes) else []
 
 
-def _refusal_result(puts: list[PutRequest]) -> CommitResult:
+def _refusal_result(puts: Sequence[WriteEnvelope]) -> CommitResult:
     return CommitResult(False, refused=[(bucket_name(put.bucket), put.key) for put in puts])
 
 
-def _key_name_of(request: PutRequest) -> KeyName:
+def _key_name_of(request: WriteEnvelope) -> KeyName:
     return request.bucket, request.key

@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import msgspec
-from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, DEFAULT_BUCKET
@@ -20,7 +19,9 @@ from quorate.node.consistent.groups.commit_checks import log_position_hash
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
+from quorate.values.flat_writes import flatten
 from quorate.values.intent_types import KeyName
+from quorate.values.request_parts import with_step
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import CommitAll
 from quorate.values.transactions.protocol import CommitRequest, CommitResult, Group
@@ -64,7 +65,8 @@ class GuardedDeletes:
     ) -> None:
         live = self._node.view.bucket_epochs.live
         puts = [PutRequest(live(bucket), key, delete=True) for bucket, key in keys]
-        put = replace(puts[0], step=CommitAll(puts=msgspec.msgpack.encode(puts[1:]), log_position=position))
+        others = msgspec.msgpack.encode([flatten(one) for one in puts[1:]])
+        put = with_step(puts[0], CommitAll(others, log_position=position))
         if not self._one_round.group_of([(one.bucket, one.key) for one in puts]):
             reply(CommitResult(False))
             return

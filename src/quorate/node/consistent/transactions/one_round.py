@@ -17,11 +17,20 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.commits import KEYS_MAX, NEEDS_INTENTS
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.steps import StepResult, send
-from quorate.values.elements.changes import IF_UNCHANGED, adopts_tree, is_long, long_write_ms
+from quorate.values.elements.changes import adopts_tree, is_long, long_write_ms
+from quorate.values.flat_writes import encode_write
 from quorate.values.intent_types import KeyName
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import changes_of, with_step
+from quorate.values.requests import (
+    DataWrite,
+    PutRequest,
+    TransactionStep,
+    TransactionWrite,
+    WriteEnvelope,
+    WriteRequest,
+)
 from quorate.values.step_types import CommitAll, CommitLarge, Validate
-from quorate.values.transactions.protocol import CommitRequest, CommitResult, Group
+from quorate.values.transactions.protocol import CommitPart, CommitRequest, CommitResult, Group
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _RETRY_MS: Final = 50
@@ -32,25 +41,27 @@ _LARGE_PUTS_BYTES_MAX: Final = 4 * limits.MIB
 _RETRY_WITH_INTENTS: Final = CommitResult(False)
 
 
-def _validations(request: CommitRequest) -> Iterator[PutRequest]:
-    """Yield a put that checks the version of each key that was only read."""
+def _validations(request: CommitRequest) -> Iterator[TransactionStep]:
+    """Yield a step that checks the version of each key that was only read."""
     for key, seen in request.reads.items():
-        yield PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=Validate())
+        yield TransactionStep(*key, Validate(), context=seen)
 
 
 def _fits_one_step(request: CommitRequest) -> bool:
     if len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
         return False
-    return not any(is_long(write.changes) or adopts_tree(write.changes) for write in request.writes if write.changes)
+    return not any(is_long(changes) or adopts_tree(changes) for changes in map(changes_of, request.writes) if changes)
 
 
-def _may_take_steps(request: CommitRequest, primary: PutRequest) -> bool:
+def _may_take_steps(request: CommitRequest, primary: DataWrite) -> bool:
     if not _LARGE_KEYS_MIN <= len(request.writes) + len(request.reads) <= KEYS_MAX:
         return False
-    return not adopts_tree(primary.changes) and all(write.condition or not write.changes for write in request.writes)
+    return not adopts_tree(changes_of(primary)) and all(
+        write.condition or type(write) is PutRequest for write in request.writes
+    )
 
 
-def _may_have_lost_needlessly(request: CommitRequest, put: PutRequest, result: CommitResult | Failure) -> bool:
+def _may_have_lost_needlessly(request: CommitRequest, put: TransactionWrite, result: CommitResult | Failure) -> bool:
     """True if a commit in steps was refused although its primary is unchanged, and it overwrites keys, as an MSET does.
     Another client may have written such a key meanwhile, which is no conflict for a commit with intents."""
     if type(put.step) is not CommitLarge or isinstance(result, Failure) or result.done:
@@ -66,8 +77,8 @@ class OneRoundCommits:
         self,
         node: NodeContext,
         groups: Groups,
-        label: Callable[[PutRequest], tuple[PutRequest, Callable[[], None]]],
-        inquiry: Callable[[PutRequest], PutRequest],
+        label: Callable[[TransactionWrite], tuple[TransactionWrite, Callable[[], None]]],
+        inquiry: Callable[[WriteEnvelope], PutRequest],
     ) -> None:
         """`label` numbers a put, so that its retries count as one write. `inquiry` builds the request that asks for
         such a put's outcome."""
@@ -89,7 +100,7 @@ class OneRoundCommits:
             found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
         return found.pop() if len(found) == 1 else ()
 
-    async def one_round_put(self, request: CommitRequest, primary: PutRequest) -> PutRequest | None:
+    async def one_round_put(self, request: CommitRequest, primary: DataWrite) -> TransactionWrite | None:
         """The put that commits `request` in one round, or None if that needs intents."""
         fits_one_step = _fits_one_step(request)
         may_take_steps = _may_take_steps(request, primary)
@@ -101,24 +112,26 @@ class OneRoundCommits:
             return None
         if not may_take_steps or (fits_one_step and len(puts) <= limits.ONE_ROUND_WRITES_BYTES_MAX):
             small = CommitAll(puts, request.ticket, is_traced=request.is_traced)
-            return replace(primary, step=small, publication=request.publication)
-        changes = len(request.reads) + sum([1 + len(write.changes) for write in request.writes])
+            return with_step(replace(primary, publication=request.publication), small)
+        changes = len(request.reads) + sum([1 + len(changes_of(write)) for write in request.writes])
         timeout_ms = min(long_write_ms(self._node.ports.options.request_timeout_ms, changes), limits.COMMIT_MS_MAX)
         large = CommitLarge(puts, request.ticket, request.is_traced)
-        return replace(primary, timeout_ms=timeout_ms, step=large, publication=request.publication)
+        return with_step(replace(primary, timeout_ms=timeout_ms, publication=request.publication), large)
 
-    async def _encode_other_puts(self, request: CommitRequest, primary: PutRequest, room_bytes: int) -> bytes | None:
+    async def _encode_other_puts(self, request: CommitRequest, primary: DataWrite, room_bytes: int) -> bytes | None:
         """Returns None if the puts do not fit, or are not all in one group with the primary."""
         group = self.group_of([(primary.bucket, primary.key)])
         if not group:
             return None
-        others = chain([write for write in request.writes if write is not primary], _validations(request))
+        others: Iterator[CommitPart] = chain(
+            [write for write in request.writes if write is not primary], _validations(request)
+        )
         encoded: list[msgspec.Raw] = []
         while part := list(islice(others, _PUTS_PER_STEP)):
             if self.group_of([(put.bucket, put.key) for put in part]) != group:
                 return None
             for put in part:
-                encoded.append(msgspec.Raw(_encode(put)))
+                encoded.append(msgspec.Raw(encode_write(put)))
                 room_bytes -= len(encoded[-1])
                 if room_bytes < 0:
                     return None
@@ -126,18 +139,18 @@ class OneRoundCommits:
                 await pause(self._node.ports, 0)
         return _encode(encoded)
 
-    def on_intents_used(self, primary: PutRequest) -> None:
+    def on_intents_used(self, primary: DataWrite) -> None:
         """Let the next commit with this primary key try one round again."""
         self._refused_primaries.discard((primary.bucket, primary.key))
 
-    async def try_commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure | None:
+    async def try_commit(self, request: CommitRequest, put: TransactionWrite) -> CommitResult | Failure | None:
         """Like `commit`. Returns None if the caller should go on with intents, which saves running a long script again.
         A commit that the caller has numbered cannot go on, because its number is used up."""
         result = await self.commit(request, put)
         needs_intents = result is _RETRY_WITH_INTENTS or _may_have_lost_needlessly(request, put, result)
         return None if needs_intents and put.delivery is None else result
 
-    async def commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure:
+    async def commit(self, request: CommitRequest, put: TransactionWrite) -> CommitResult | Failure:
         # The caller has numbered the commit already, and resolves an unknown outcome itself.
         if put.delivery is not None:
             return self._commit_result(request, put, await send(self._node, put))
@@ -148,7 +161,7 @@ class OneRoundCommits:
         close()
         return self._commit_result(request, put, answer)
 
-    async def _resolve_unknown(self, put: PutRequest, unknown: Failure) -> StepResult:
+    async def _resolve_unknown(self, put: WriteRequest, unknown: Failure) -> StepResult:
         """Ask the primary whether a commit that got no answer took effect."""
         clock = self._node.ports.clock
         ends_ms = clock.monotonic_ms() + limits.ISOLATED_MS_MAX
@@ -162,7 +175,9 @@ class OneRoundCommits:
                 break
         return unknown
 
-    def _commit_result(self, request: CommitRequest, put: PutRequest, answer: StepResult) -> CommitResult | Failure:
+    def _commit_result(
+        self, request: CommitRequest, put: TransactionWrite, answer: StepResult
+    ) -> CommitResult | Failure:
         if isinstance(answer, Failure):
             return CommitResult(False) if is_replaced_bucket_failure(answer) else answer
         if answer.done:

@@ -24,8 +24,9 @@ from quorate.node.consistent.lock_table import LockTable
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.steps import ask_primary, convert_in_slices, send_to_all
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending
-from quorate.values.requests import PutRequest
-from quorate.values.step_types import Abort, Apply, Check, Discard, Forget, Reserve, Step, VerdictStep
+from quorate.values.request_parts import step_of
+from quorate.values.requests import TransactionStep
+from quorate.values.step_types import Abort, Apply, Check, Discard, Forget, KeyStep, Reserve, VerdictStep
 from quorate.values.transactions.intents import Blocked
 from quorate.values.transactions.protocol import ABORTED, COMMITTED, NO_VERSION, OPEN
 
@@ -124,7 +125,7 @@ class TransactionRecovery:
     def _wait_before_abort_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
         """How long the blocked `write` waits before it aborts the transaction of `intent`. The wait must end before the
         write times out."""
-        step = write.request.step if isinstance(write.request, PutRequest) else None
+        step = step_of(write.request)
         is_rival = type(step) is Reserve
         if is_rival and intent.patience_ms > limits.ISOLATED_MS_MAX:
             return intent.patience_ms  # Wait the full time: if long transactions aborted each other, none might finish.
@@ -133,12 +134,12 @@ class TransactionRecovery:
             return wait_ms
         return min(wait_ms, self._lock_table.wait_deadline_ms(write, since_ms) - since_ms)
 
-    def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
+    def _resolve_here(self, key: bytes, step: KeyStep) -> Wait[Any]:
         """Resolve an intent through this node's queue for the key, even if another node is now the proposer.
 
         The blocked requests wait on this node, and only a step in its own queue wakes them.
         """
-        request = PutRequest(*_key_name_of(key), step=step)
+        request = TransactionStep(*_key_name_of(key), step)
         timeout_ms = self._ports.options.request_timeout_ms
         limit = Limit(self._ports.clock, BACKGROUND, timeout_ms)
         return Wait(lambda resume: self._node.queues.submit(key, request, 0, limit, resume))
@@ -230,11 +231,11 @@ class TransactionRecovery:
             return False
         return await self._send_step(key, Forget(finished=(commit_record.transaction,)))
 
-    async def _send_step(self, key: bytes, step: Step) -> bool:
+    async def _send_step(self, key: bytes, step: KeyStep) -> bool:
         return await send_to_all(self._node, [_key_name_of(key)], step)
 
 
-def _resolution_step(found: Intent | CommitRecord, verdict: int) -> Step:
+def _resolution_step(found: Intent | CommitRecord, verdict: int) -> Apply | Discard:
     return Apply(found.transaction) if verdict == COMMITTED else Discard(found.transaction)
 
 

@@ -11,8 +11,9 @@ from quorate.dynamo.versions.record_types import Context
 from quorate.net.waits import Wait, pause, together
 from quorate.node.common.context import NodeContext
 from quorate.values.intent_types import Intent, KeyName
-from quorate.values.requests import PutRequest
-from quorate.values.step_types import Apply, Discard, Step, VerdictStep
+from quorate.values.request_parts import condition_of, step_of, value_bytes_of
+from quorate.values.requests import DataWrite, TransactionStep, WriteRequest
+from quorate.values.step_types import Apply, Discard, KeyStep, VerdictStep
 from quorate.values.transactions.protocol import ABORTED, COMMITTED, OPEN
 
 StepResult = PutResult | Failure
@@ -23,8 +24,8 @@ _REPEATS_MAX: Final = 10
 _REPEAT_AFTER_MS: Final = 20
 
 
-def send(node: NodeContext, request: PutRequest) -> Wait[StepResult]:
-    """Send one step of a transaction as a put, and wait for its result."""
+def send(node: NodeContext, request: WriteRequest) -> Wait[StepResult]:
+    """Send one step of a transaction, and wait for its result."""
     return Wait(partial(node.put, request))
 
 
@@ -40,13 +41,13 @@ async def convert_in_slices[T, U](
     return converted
 
 
-def keys_per_chunk(writes: Sequence[PutRequest]) -> int:
+def keys_per_chunk(writes: Sequence[DataWrite]) -> int:
     """Return how many of `writes` to send at a time. Too many large values together would overload the leader."""
-    size_bytes = sum([len(write.value) for write in writes])
+    size_bytes = sum([value_bytes_of(write) for write in writes])
     return max(1, min(FAN_OUT_REQUESTS_MAX, _CHUNK_BYTES * len(writes) // max(1, size_bytes)))
 
 
-async def send_some(node: NodeContext, requests: Sequence[PutRequest], retries: bool) -> list[StepResult]:
+async def send_some(node: NodeContext, requests: Sequence[WriteRequest], retries: bool) -> list[StepResult]:
     """Send the requests concurrently. With `retries`, retry through an overload or a change of leader."""
     if len(requests) == 1:
         answers = [await send(node, requests[0])]
@@ -62,22 +63,26 @@ async def send_some(node: NodeContext, requests: Sequence[PutRequest], retries: 
     return answers
 
 
-def _may_repeat(request: PutRequest, failure: Failure) -> bool:
+def _may_repeat(request: WriteRequest, failure: Failure) -> bool:
     """True if a failed step may be sent again. An unconditional intent that may have arrived must not be: a late copy
     could be stored and applied a second time."""
     if failure.kind not in ("unknown", "unavailable") or failure.code is Code.BUCKET_REPLACED:
         return failure.kind == "overloaded"
-    return bool(request.condition) or type(request.step) in (Apply, Discard)
+    return bool(condition_of(request)) or type(step_of(request)) in (Apply, Discard)
 
 
 async def send_to_all(
-    node: NodeContext, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0, chunk_keys: int = FAN_OUT_REQUESTS_MAX
+    node: NodeContext,
+    keys: Sequence[KeyName],
+    step: KeyStep,
+    timeout_ms: int = 0,
+    chunk_keys: int = FAN_OUT_REQUESTS_MAX,
 ) -> bool:
     """Send a step to each key, and return True if none failed. Keys in always-writable buckets are skipped."""
     all_done = True
     for at in range(0, len(keys), chunk_keys):
         names = [key for key in keys[at : at + chunk_keys] if node.view.bucket(key[0]).uses_consensus]
-        chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in names]
+        chunk = [TransactionStep(*key, step, timeout_ms=timeout_ms) for key in names]
         answers = await send_some(node, chunk, all_done and len(keys) > chunk_keys)
         all_done = all_done and Failure not in map(type, answers)
         if at >= _ITEMS_PER_STEP and at % _ITEMS_PER_STEP < chunk_keys:
@@ -88,7 +93,7 @@ async def send_to_all(
 async def ask_primary(node: NodeContext, intent: Intent, question: type[VerdictStep]) -> int | None:
     """Ask the key that decides `intent` whether its transaction is `OPEN`, `COMMITTED` or `ABORTED`. None on
     failure."""
-    request = PutRequest(*intent.primary, context=Context(intent.version), step=question(intent.transaction))
+    request = TransactionStep(*intent.primary, question(intent.transaction), context=Context(intent.version))
     answer = await send(node, request)
     return None if isinstance(answer, Failure) else _VERDICT_BY_OUTCOMES.get(answer.outcomes)  # type: ignore[arg-type]
 

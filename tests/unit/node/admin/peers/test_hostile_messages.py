@@ -27,7 +27,8 @@ from quorate.replica.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import digest_of, pack
 from quorate.values.elements.changes import ADD, ASSIGN, RAISE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, encode_score
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.requests import ChangeElements
 from quorate_testing.fuzz.__main__ import FUZZERS_BY_NAME, fuzz
 from tests.support.clusters.exchange_cluster import run_exchange
 from tests.support.clusters.small_cluster import SmallCluster
@@ -61,7 +62,7 @@ INVALID_MESSAGES: list[PeerMessage] = [
     HintedRead(1, 1_000, 1, [-1], KEY, True),
     HintedWrite(1, 1_000, 1, 2, b"", VALID_RECORD, 0),
     HintedWrite(1, 1_000, 1, 2**40, KEY, VALID_RECORD, 0),
-    *[ForwardPut(1, 1_000, 1, PutRequest(b"b", b"k", changes=(change,))) for change in IMPOSSIBLE_CHANGES],
+    *[ForwardPut(1, 1_000, 1, flatten(ChangeElements(b"b", b"k", (change,)))) for change in IMPOSSIBLE_CHANGES],
     Scan(1, 1_000, 1, b"b", b"", [ScanPosition(16, b"")], 5),
     LeafKeys(1, 1_000, 1, 3, 16, [0], b"", b"", []),
     HoldsAsk(1, 1_000, 1, [(b"\x00", 1)], 0),

@@ -8,7 +8,8 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.membership import Join
 from quorate.metadata.contents import decode_ring_value, encode_successor
 from quorate.metadata.paxos.protocol import Announcement, Ballot, Prepare, RingValue
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.requests import PutRequest
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import member
 
@@ -44,7 +45,7 @@ def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:
     connect_intruder(cluster)
     for version in (1, 2):
         read = send_as_intruder(cluster, ForwardGet(1, 2_000, version, GetRequest(b"b", b"alice")))
-        put = send_as_intruder(cluster, ForwardPut(2, 2_000, version, PutRequest(b"b", b"alice", b"stolen")))
+        put = send_as_intruder(cluster, ForwardPut(2, 2_000, version, flatten(PutRequest(b"b", b"alice", b"stolen"))))
         assert [answer for answer in read + put if isinstance(answer, ForwardReply)] == []
     found = cluster.get(2, b"alice")
     assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [b"4111-1111"]

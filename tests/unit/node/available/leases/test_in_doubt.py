@@ -18,7 +18,7 @@ from quorate.values.crdt.messages import PartialWrite
 from quorate.values.crdt.takes import TAKE_RECORDS_KEPT_MS
 from quorate.values.elements.changes import REMOVE_SEEN
 from quorate.values.expiry.key_epochs import holds_values
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut, unflatten
 from quorate_testing.sim.mutants.registry import planted
 from tests.support.clusters.redis_cluster import (
     AP,
@@ -373,7 +373,7 @@ def test_a_delayed_getdel_and_a_later_one_return_a_value_only_once() -> None:
     cluster.muted.add(cluster.fallback)
     cluster.world.run(1_100)
     let_go = stall_write(cluster)
-    cluster.coordinate(cluster.first, late[0][2].request, lambda result: None, 1_000)
+    cluster.coordinate(cluster.first, unflatten(late[0][2].request), lambda result: None, 1_000)
     rival = send(cluster, cluster.first, on_key("GETDEL @"))
     cluster.world.run(10)
     let_go()

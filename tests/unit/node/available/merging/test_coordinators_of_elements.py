@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.scenarios.element_changes import add_member, assert_equal_copies, increment_through, read_value
 
@@ -37,7 +37,7 @@ def test_both_sides_of_a_partition_accept_element_writes_when_the_first_replica_
         cluster.cut(first, other)
     assert sorted(increment_through(cluster, *others * 2)) == [1, 2, 3, 4]
     results: list[Any] = []
-    cluster.nodes[first].put(PutRequest(b"b", b"k", w=1, changes=(add_member(b"m"),)), results.append)
+    cluster.nodes[first].put(ChangeElements(b"b", b"k", (add_member(b"m"),), w=1), results.append)
     cluster.world.run(100)
     assert not isinstance(results[0], Failure)
     cluster.heal(introduced=True)

@@ -8,7 +8,7 @@ from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.values.elements.changes import ADD, ASSIGN, CLEAR, IF_GREATER, Change
 from quorate.values.elements.elements import EXPIRY, SET, SORTED_SET, encode_score
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.scenarios.element_changes import (
     TIMEOUT_MS,
@@ -27,7 +27,7 @@ def write_concurrently(cluster: SmallCluster, node: int, *requests: tuple[Change
     """Send several requests at once. All but the first wait, and are then applied as one write."""
     results: list[Any] = []
     for changes in requests:
-        cluster.coordinate(node, PutRequest(b"b", b"k", changes=changes), results.append, TIMEOUT_MS)
+        cluster.coordinate(node, ChangeElements(b"b", b"k", changes), results.append, TIMEOUT_MS)
     cluster.world.run(100)
     assert len(results) == len(requests)
     return results
@@ -82,7 +82,7 @@ def test_the_record_of_a_frequently_incremented_counter_stays_small() -> None:
     results: list[Any] = []
     for _ in range(50):
         for node in (1, 2, 3):
-            cluster.coordinate(node, PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
+            cluster.coordinate(node, ChangeElements(b"b", b"k", (increment(),)), results.append, TIMEOUT_MS)
         cluster.world.run(20)
     cluster.world.run(100)
     assert len(results) == 150
@@ -114,7 +114,7 @@ def test_an_increment_survives_overtaking_the_put_that_it_builds_on(gap_ms: int)
     cluster.nodes[1].put(PutRequest(b"b", b"k", b"5"), results.append)
     cluster.world.run(gap_ms)
     cluster.delay_ms.clear()
-    cluster.coordinate(1, PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
+    cluster.coordinate(1, ChangeElements(b"b", b"k", (increment(),)), results.append, TIMEOUT_MS)
     cluster.world.run(100)
     assert sorted(result.outcomes for result in results) == [(), (6,)]
     assert [read_value(cluster, node) for node in cluster.nodes] == [b"6"] * 3
@@ -132,7 +132,7 @@ def test_an_increment_survives_a_concurrent_put_that_is_rewritten_with_a_later_t
     results: list[Any] = []
     cluster.nodes[1].put(PutRequest(b"b", b"k", b"5"), results.append)
     cluster.world.run(gap_ms)
-    cluster.coordinate(1, PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
+    cluster.coordinate(1, ChangeElements(b"b", b"k", (increment(),)), results.append, TIMEOUT_MS)
     cluster.world.run(100)
     assert not [result for result in results if isinstance(result, Failure)]
     assert [read_value(cluster, node) for node in cluster.nodes] == [b"6"] * 3

@@ -26,7 +26,7 @@ from quorate.values.elements.changes import (
     Change,
 )
 from quorate.values.elements.elements import EXPIRY, HASH, SET, SORTED_SET, decode_score, encode_score
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.scenarios.element_changes import (
     TIMEOUT_MS,
@@ -238,7 +238,7 @@ def test_many_writes_to_one_key_are_combined() -> None:
     sent = len(cluster.sent)
     results: list[Any] = []
     for _ in range(100):
-        cluster.coordinate(1, PutRequest(b"b", b"c", changes=(increment(),)), results.append, TIMEOUT_MS)
+        cluster.coordinate(1, ChangeElements(b"b", b"c", (increment(),)), results.append, TIMEOUT_MS)
     cluster.world.run(20)
     assert sorted(result.outcomes[0] for result in results) == list(range(1, 101))
     assert len(cluster.sent) - sent < 20, "two writes, and their acknowledgements"
@@ -280,9 +280,9 @@ def test_at_least_one_of_two_concurrent_writers_is_told_that_it_made_the_change(
     cluster.world.run(20)
     cluster.delay_ms = {1: slow_ms}
     results: list[Any] = []
-    cluster.coordinate(1, PutRequest(b"b", b"k", changes=(written,)), results.append, TIMEOUT_MS)
+    cluster.coordinate(1, ChangeElements(b"b", b"k", (written,)), results.append, TIMEOUT_MS)
     cluster.world.run(gap_ms)
-    cluster.coordinate(2, PutRequest(b"b", b"k", changes=(written,)), results.append, TIMEOUT_MS)
+    cluster.coordinate(2, ChangeElements(b"b", b"k", (written,)), results.append, TIMEOUT_MS)
     cluster.world.run(100)
     assert told in [result.outcomes[0] for result in results]
     assert (b"m" in (read_value(cluster) or {})) == (written.action == ASSIGN)

@@ -7,7 +7,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import HASH, SET
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.scenarios.element_changes import (
     TIMEOUT_MS,
@@ -26,7 +26,7 @@ def test_a_queued_write_is_answered_within_its_own_time_limit() -> None:
     cluster.muted |= {2, 3}
     answers: dict[int, Any] = {}
     for timeout_ms in (300, 2_000, 600, 100):
-        request = PutRequest(b"b", b"c", changes=(increment(),), timeout_ms=timeout_ms)
+        request = ChangeElements(b"b", b"c", (increment(),), timeout_ms=timeout_ms)
         cluster.coordinate(
             1, request, lambda result, timeout_ms=timeout_ms: answers.update({timeout_ms: result}), timeout_ms
         )
@@ -48,7 +48,7 @@ def test_a_queued_write_is_not_started_after_a_stall_has_used_up_its_time_limit(
     change_elements(cluster, 1, increment(0), key=b"c")
     answers: list[Any] = []
     for _ in range(2):
-        cluster.coordinate(1, PutRequest(b"b", b"c", changes=(increment(),)), answers.append, 1_000)
+        cluster.coordinate(1, ChangeElements(b"b", b"c", (increment(),)), answers.append, 1_000)
     clock = cluster.nodes[1].ports.clock
     running = clock.monotonic_ms
     clock.monotonic_ms = lambda: running() + 10_000  # No timer has fired meanwhile.
@@ -70,9 +70,9 @@ def test_a_queued_write_sees_earlier_writes_even_while_others_keep_writing(gap_m
         Change(REMOVE, HASH + b"job"),
         set_field(b"lock", b"x"),
     )
-    cluster.coordinate(1, PutRequest(b"b", b"k", changes=wanted[:1]), results.append, TIMEOUT_MS)
+    cluster.coordinate(1, ChangeElements(b"b", b"k", wanted[:1]), results.append, TIMEOUT_MS)
     cluster.world.run(gap_ms)
-    cluster.coordinate(2, PutRequest(b"b", b"k", changes=(set_field(b"other", b""),)), results.append, TIMEOUT_MS)
+    cluster.coordinate(2, ChangeElements(b"b", b"k", (set_field(b"other", b""),)), results.append, TIMEOUT_MS)
     cluster.world.run(100)
     assert [result.outcomes for result in results] == [(ADDED,), (None,)]
     assert read_value(cluster) == {b"lock": b"theirs", b"other": b""}
@@ -86,11 +86,11 @@ def test_a_write_that_raises_an_exception_does_not_block_the_others() -> None:
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        cluster.coordinate(1, PutRequest(b"b", b"k", changes=(set_field(b"a", b"1"),)), bug, TIMEOUT_MS)
+        cluster.coordinate(1, ChangeElements(b"b", b"k", (set_field(b"a", b"1"),)), bug, TIMEOUT_MS)
         cluster.world.run(100)
     assert change_elements(cluster, 1, set_field(b"b", b"2")) == [ADDED]
     with pytest.raises(AssertionError):
-        cluster.coordinate(1, PutRequest(b"b", b"k", changes=(Change(ADD, HASH + b"a", b"text"),)), print, TIMEOUT_MS)
+        cluster.coordinate(1, ChangeElements(b"b", b"k", (Change(ADD, HASH + b"a", b"text"),)), print, TIMEOUT_MS)
     assert change_elements(cluster, 1, set_field(b"c", b"3")) == [ADDED]
 
 

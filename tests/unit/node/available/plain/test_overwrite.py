@@ -33,7 +33,9 @@ def test_an_overwrite_gives_the_same_record_with_and_without_preparation(monkeyp
         found = PreviousRecord(
             Record(dict(sorted(clock.items())), [old]), rng.choice([0, *actors]), rng.getrandbits(64)
         )
-        request = PutRequest(b"b", b"k", b"new", "text/plain", None, 0, rng.choice([-1, 0, 9]), rng.choice([0, 6]))
+        request = PutRequest(
+            b"b", b"k", b"new", "text/plain", None, ttl_ms=rng.choice([-1, 0, 9]), operation=rng.choice([0, 6])
+        )
         request = replace(request, delete=rng.random() < 0.3)
         settings = (rng.choice([0, 1000]), rng.random() < 0.5)
         with monkeypatch.context() as patches:

@@ -5,7 +5,7 @@ import pytest
 from quorate.dynamo.quorum.messages import Read
 from quorate.node.consistent.messages import BulkRead
 from quorate.replica.consensus.messages import Accept
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.unit.node.consistent.groups.group_cluster import group_cluster
 
 KEYS = [f"b:{number}" for number in range(100)]

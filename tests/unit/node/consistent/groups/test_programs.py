@@ -10,7 +10,7 @@ from quorate.api.resp.call import Call
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.messages import AwaitWaiters, KeyChanged
 from quorate.replica.consensus.messages import Accept, Accepted, Prepare
-from quorate.values.requests import ForwardPut
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.transaction_cluster import TRANSFER, rounds
 from tests.support.protocols.user_examples import PASSWORD, SHOP_USER
 from tests.support.scenarios.planted_bugs import caught

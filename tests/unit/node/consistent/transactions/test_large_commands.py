@@ -10,7 +10,8 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.data.transactions import many_keys
 from quorate.values.elements.changes import IF_UNCHANGED
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import step_of
+from quorate.values.requests import PutRequest, WriteRequest
 from quorate.values.step_types import Apply, Commit, Prepare
 from quorate.values.transactions.protocol import CommitRequest
 from tests.support.clusters.transaction_cluster import TransactionCluster, rounds
@@ -34,8 +35,8 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> TransactionCluster:
 def lose_every_race(cluster: TransactionCluster) -> None:
     put = cluster.nodes[1].put
 
-    def send(request: PutRequest, reply: Any) -> None:
-        if type(request.step) is Commit:
+    def send(request: WriteRequest, reply: Any) -> None:
+        if type(step_of(request)) is Commit:
             put(PutRequest(request.bucket, request.key, b"other"), lambda _: put(request, reply))
         else:
             put(request, reply)
@@ -80,9 +81,9 @@ def test_a_large_read_is_a_consistent_snapshot_although_a_few_keys_keep_changing
 def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: TransactionCluster, busy: int) -> None:
     put, scheduler = cluster.nodes[1].put, cluster.ports[1]
 
-    def send(request: PutRequest, reply: Any) -> None:
+    def send(request: WriteRequest, reply: Any) -> None:
         """Delay the reply to the first group of intents by more than a put may wait."""
-        is_slow = type(request.step) is Prepare and request.key == b"30"
+        is_slow = type(step_of(request)) is Prepare and request.key == b"30"
         put(request, (lambda answer: scheduler.call_later(1_200, lambda: reply(answer))) if is_slow else reply)
 
     cluster.send_steps_by(1, send)
@@ -133,8 +134,8 @@ def test_a_large_delete_that_keeps_losing_races_is_still_atomic(
     cluster.use_intents(1)
     put, steps = cluster.nodes[1].put, []
 
-    def send(request: PutRequest, reply: Any) -> None:
-        if type(request.step) is not Commit:
+    def send(request: WriteRequest, reply: Any) -> None:
+        if type(step_of(request)) is not Commit:
             put(request, reply)
             return
         steps.append(request)
@@ -151,8 +152,8 @@ def test_a_large_delete_that_keeps_losing_races_is_still_atomic(
 def test_a_transaction_step_that_a_busy_node_refuses_is_retried(cluster: TransactionCluster) -> None:
     put, keys, refusals = cluster.nodes[1].put, TOO_MANY_KEYS[:-1], [Failure("overloaded", "busy")] * 2
 
-    def send(request: PutRequest, reply: Any) -> None:
-        if refusals and type(request.step) is Prepare and request.key == b"79":
+    def send(request: WriteRequest, reply: Any) -> None:
+        if refusals and type(step_of(request)) is Prepare and request.key == b"79":
             reply(refusals.pop())
         else:
             put(request, reply)

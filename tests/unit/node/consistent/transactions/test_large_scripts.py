@@ -9,6 +9,7 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.messages import Read
 from quorate.node.consistent.transactions import committer, steps
+from quorate.values.request_parts import step_of
 from quorate.values.step_types import Abort, Apply, Check, Commit, Prepare
 from tests.support.clusters.transaction_cluster import TransactionCluster
 
@@ -62,7 +63,7 @@ def on_step(cluster, node, action, key, event):
 
     def send(request, reply):
         put(request, reply)
-        if events and request.step is not None and (type(request.step), request.key) == (action, key):
+        if events and step_of(request) is not None and (type(step_of(request)), request.key) == (action, key):
             cluster.ports[node].call_soon(events.pop())
 
     cluster.send_steps_by(node, send)
@@ -115,7 +116,7 @@ def test_a_large_script_is_atomic_if_its_node_dies(dies, action, key):
 def test_transaction_recovery_does_not_query_the_primary_key_for_each_intent(monkeypatch):
     cluster, asked, send = cluster_with_tagged_keys(), [], steps.send
     events = on_step(cluster, 2, Apply, b"001", lambda: cluster.kill(2))
-    monkeypatch.setattr(steps, "send", lambda node, put: asked.append(type(put.step)) or send(node, put))
+    monkeypatch.setattr(steps, "send", lambda node, put: asked.append(type(step_of(put))) or send(node, put))
     cluster.client(2).send(INVALIDATE_COMMAND)
     cluster.run_until(lambda: not events and not any(one.intent for one in cluster.pending()), 20_000)
     assert 0 < asked.count(Check) + asked.count(Abort) <= 2 * limits.FAN_OUT_REQUESTS_MAX
@@ -180,7 +181,7 @@ def slow_down(cluster, node, monkeypatch):
     monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 1_000))
 
     def send(request, reply):
-        delay_ms = 1_200 if type(request.step) is Prepare else 0
+        delay_ms = 1_200 if type(step_of(request)) is Prepare else 0
         put(request, lambda answer: cluster.ports[node].call_later(delay_ms, lambda: reply(answer)))
 
     cluster.send_steps_by(node, send)
@@ -250,7 +251,7 @@ def test_the_intents_of_a_failed_attempt_do_not_block_the_next_attempt():
     put, outage = cluster.nodes[2].put, []
 
     def send(request, reply):
-        if (type(request.step), request.key) == (Prepare, b"150") and not outage:
+        if (type(step_of(request)), request.key) == (Prepare, b"150") and not outage:
             outage.append(cluster.ports[2].monotonic_ms() + 4_000)
         if outage and cluster.ports[2].monotonic_ms() < outage[0]:
             reply(Failure("overloaded", "busy"))

@@ -6,7 +6,8 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMIT_RECORD_KEPT_MS
-from quorate.values.requests import PutRequest
+from quorate.values.request_parts import step_of
+from quorate.values.requests import WriteRequest
 from quorate.values.step_types import Apply, Commit, Forget, Prepare
 from tests.support.clusters.transaction_cluster import TRANSFER, TransactionCluster
 from tests.support.scenarios.planted_bugs import caught
@@ -87,10 +88,10 @@ def test_a_read_does_not_abort_a_stalled_commit(cluster: TransactionCluster) -> 
 def test_a_transaction_is_applied_once_if_its_commit_step_gets_no_answer(
     cluster: TransactionCluster, arrives: bool
 ) -> None:
-    put, lost, unknown = cluster.nodes[1].put, list[PutRequest](), Failure("unknown", "no answer")
+    put, lost, unknown = cluster.nodes[1].put, list[WriteRequest](), Failure("unknown", "no answer")
 
-    def lose_first_commit(request: PutRequest, reply: Any) -> None:
-        if lost or type(request.step) is not Commit:
+    def lose_first_commit(request: WriteRequest, reply: Any) -> None:
+        if lost or type(step_of(request)) is not Commit:
             put(request, reply)
             return
         lost.append(request)

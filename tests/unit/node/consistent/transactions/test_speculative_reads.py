@@ -11,7 +11,7 @@ from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.replica.consensus.messages import Accept, Prepare
 from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.consensus.records import decode_consensus_record
-from quorate.values.requests import PutRequest
+from quorate.values.requests import PutRequest, TransactionStep
 from quorate.values.step_types import Check
 from quorate.values.transactions import intents
 from quorate.values.transactions.protocol import ABORTED
@@ -119,5 +119,5 @@ def test_a_failed_version_check_rules_out_a_later_match(expected: dict[int, int]
         before.apply(PutRequest(b"b", b"x", b"value"))
     assert before.record.clock == {7: 65}
     value = value_of(before.record, 9)
-    verdict = intents.apply(value, PutRequest(b"b", b"x", context=Context(expected), step=Check(1)))
+    verdict = intents.apply(value, TransactionStep(b"b", b"x", Check(1), context=Context(expected)))
     assert verdict.outcomes == (ABORTED,) and value.changed == is_written

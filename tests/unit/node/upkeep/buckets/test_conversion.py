@@ -20,7 +20,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.merged_records import merged_records
 from quorate.interface.membership import Join
 from quorate.interface.store import Admin, ExpiryRequest, RestoredRecord
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements, PutRequest
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
 from tests.support.clusters.conversion_cluster import (
     add,
@@ -103,7 +103,7 @@ def test_an_unchosen_proposal_does_not_return_after_a_conversion(conflicts: str,
         cluster.world.run(100)
         cluster.put(first, b"k", changes=add(1000))
     cluster.muted = {second, third}
-    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
+    cluster.nodes[first].put(ChangeElements(b"b", b"k", add(1)), lambda result: None)
     cluster.world.run(5)
     cluster.kill(first)
     cluster.muted = set()
@@ -211,7 +211,7 @@ def test_a_member_that_was_forced_out_does_not_revive_an_unchosen_proposal(confl
     cluster.put(first, b"k", changes=add(1000))
     cluster.put(first, b"other", b"v")
     cluster.muted = {second, third}
-    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1)), lambda result: None)
+    cluster.nodes[first].put(ChangeElements(b"b", b"k", add(1)), lambda result: None)
     cluster.world.run(5)
     cluster.kill(first)
     cluster.muted = set()
@@ -268,8 +268,8 @@ class Writer:
         self.writes += 1
         node = self.rng.choice(self.cluster.running())
         value = None if self.rng.random() < 0.3 else b"%d" % self.writes
-        changes = add(1) if self.counts else ()
-        request = PutRequest(b"b", self.key, value or b"", delete=value is None and not changes, changes=changes)
+        put = PutRequest(b"b", self.key, value or b"", delete=value is None)
+        request = ChangeElements(b"b", self.key, add(1)) if self.counts else put
         mode, replies = conflicts_at(self.cluster, node), []
 
         def done(result: PutResult | Failure) -> None:
@@ -595,7 +595,7 @@ def test_a_disk_from_before_the_conversion_does_not_revive_an_unchosen_proposal(
     cluster.put(first, b"k", changes=add(1000))
     cluster.put(first, b"other", b"v")
     cluster.muted = cluster.nodes.keys() - {first}
-    cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add(1), timeout_ms=20), lambda result: None)
+    cluster.nodes[first].put(ChangeElements(b"b", b"k", add(1), timeout_ms=20), lambda result: None)
     cluster.world.run(50)
     disk = dict(cluster.engines[first].data)
     cluster.isolate(first)

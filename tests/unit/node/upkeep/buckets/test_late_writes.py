@@ -17,7 +17,8 @@ from quorate.replica.late_write_rules import SPAN_MS, SPANS_MAX
 from quorate.replica.lone_spans import SPANS_KEY
 from quorate.values.elements.changes import ADD, ASSIGN, Change
 from quorate.values.elements.elements import COUNTER, SET
-from quorate.values.requests import ForwardPut, PutRequest
+from quorate.values.flat_writes import ForwardPut
+from quorate.values.requests import PutRequest
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.protocols.cluster_client import call, session_of
 from tests.support.protocols.resp_session import command

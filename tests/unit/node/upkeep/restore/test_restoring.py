@@ -17,7 +17,7 @@ from quorate.interface.store import Admin, RestoredRecord
 from quorate.node.upkeep.restore.restoring import EPOCHS_AHEAD_MAX
 from quorate.values.elements.changes import ADD, ASSIGN, Change
 from quorate.values.elements.elements import COUNTER, SET
-from quorate.values.requests import PutRequest
+from quorate.values.requests import ChangeElements
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.scenarios.bucket_commands import records_of, restore
 
@@ -107,7 +107,7 @@ def test_a_restore_merges_or_reports_a_key_that_a_client_wrote_first(
     begin_restore_everywhere(new, max(node.storage.epochs.reserved for node in old.nodes.values()))
     for cluster, change in zip((old, new), changes, strict=True):
         cluster.world.run(1_000)
-        result = cluster.call(partial(cluster.nodes[1].put, PutRequest(b"b", b"k", changes=(change,))))
+        result = cluster.call(partial(cluster.nodes[1].put, ChangeElements(b"b", b"k", (change,))))
         assert isinstance(result, PutResult)
     assert restore(new, records_of(old)) == RestoredKeys(0).amended(**{outcome: 1})
 

@@ -97,7 +97,7 @@ class PendingKvPut(PendingWrite):
 
     def on_result(self, result: PutResult | Failure) -> None:
         # A put of a collection runs in a session, which publishes the keyspace events itself.
-        if self.connection.announces and not is_typed(self.request.content_type):
+        if self.connection.announces and type(self.request) is PutRequest and not is_typed(self.request.content_type):
             announce_put(self, self.request, result)
         if not isinstance(result, PutResult):
             self.fill(encode_put_failure(result))
@@ -200,7 +200,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
     elif len(arguments) == 7 and arguments[3] == b"OP" and arguments[5] == b"TIMEOUT":
         operation = hash_operation_id(arguments[4])
         limit = parse_time_limit(arguments[6])
-        request = PutRequest(bucket, key, value, "", None, 0, -1, operation, connection.flow.time_left(limit))
+        request = PutRequest(bucket, key, value, operation=operation, timeout_ms=connection.flow.time_left(limit))
         if limit[2] is not None:
             request = _mark_as_retry(connection, request, limit[0], limit[2])
     else:
@@ -274,10 +274,10 @@ def _parse_write_request(
         value,
         options.get(b"TYPE", ""),
         context,
-        options.get(b"W", 0),
-        options.get(b"TTL", -1),
-        options.get(b"OP", 0),
-        connection.flow.time_left(limit),
+        w=options.get(b"W", 0),
+        ttl_ms=options.get(b"TTL", -1),
+        operation=options.get(b"OP", 0),
+        timeout_ms=connection.flow.time_left(limit),
         delete=delete,
         strict=b"STRICT" in options,
         condition=condition,
