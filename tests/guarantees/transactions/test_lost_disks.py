@@ -26,8 +26,8 @@ from quorate.replica.consensus.traced_buckets import TRACES_KEY
 from quorate.replica.tombstones.messages import HoldsTreesAsk
 from tests.support.clusters import small_cluster
 from tests.support.clusters.bootstrap_cluster import set_bucket
+from tests.support.clusters.consensus_cluster import kill_and_wait
 from tests.support.clusters.membership_cluster import MembershipCluster
-from tests.support.clusters.register_cluster import kill_and_wait
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import session_of
 from tests.support.protocols.partial_replies import typed

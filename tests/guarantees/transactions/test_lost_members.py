@@ -14,8 +14,8 @@ from quorate.interface.store import Admin
 from quorate.replica.consensus import traced_buckets
 from quorate.values.consensus.records import pending_in
 from tests.support.clusters.bootstrap_cluster import set_bucket
+from tests.support.clusters.consensus_cluster import cut_off, kill_and_wait
 from tests.support.clusters.membership_cluster import MembershipCluster
-from tests.support.clusters.register_cluster import cut_off, kill_and_wait
 from tests.support.protocols.cluster_client import session_of
 from tests.support.scenarios.transfers import (
     ACCEPT,

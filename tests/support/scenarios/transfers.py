@@ -8,8 +8,8 @@ from quorate.base.ports import Space
 from quorate.interface.membership import NO_REMEDY, Remedy
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from tests.support.clusters.bootstrap_cluster import set_bucket
+from tests.support.clusters.consensus_cluster import cut_off, kill_and_wait
 from tests.support.clusters.membership_cluster import MembershipCluster
-from tests.support.clusters.register_cluster import cut_off, kill_and_wait
 from tests.support.protocols.cluster_client import session_of
 
 EU = (1, 3, 5)

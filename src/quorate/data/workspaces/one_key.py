@@ -1,8 +1,8 @@
-"""The workspace of a batch on one always-writable key (`data.transactions.one_key`).
+"""The workspace of a key transaction (`data.transactions.one_key`).
 
 The commands run on a copy, as in any transaction. But the commit cannot be the copy's final state, because it must
-merge with writes that the batch has not seen. So the workspace records the commands' changes: an increment stays an
-increment, and adding a member again still wins over a concurrent removal.
+merge with writes that the transaction has not seen. So the workspace records the commands' changes: an increment stays
+an increment, and adding a member again still wins over a concurrent removal.
 
 It also records which nodes each command would need alone. The commit's changes do not show that: a read leaves no
 change, and a later command can cancel an earlier one's.
@@ -79,7 +79,8 @@ class KeyWorkspace(Workspace):
         return CommitNeed.FIRST_REGION if self.has_run_script else self._need
 
     def as_overwrite(self) -> DataWrite | None:
-        """Return an ordinary put with the batch's effect, if no reply depends on what the key held. Otherwise None."""
+        """Return an ordinary put with the transaction's effect, if no reply depends on what the key held. Otherwise
+        None."""
         if self._has_used_read or not self.replacement or self.need() is not CommitNeed.QUORUM:
             return None
         bucket, name = self._key
@@ -123,7 +124,7 @@ class KeyWorkspace(Workspace):
         if not result.done:
             return result
         if before.written and not self._lives(before) and self._lives(self._drafts[self._key]):
-            if self.replacement:  # An expired string of this batch has replaced the old value.
+            if self.replacement:  # An expired string of this transaction has replaced the old value.
                 self.needs_replica = True
             self._replace(DELETE)  # The key's TTL has ended with its last member.
         if type(request) is PutRequest:

@@ -50,7 +50,7 @@ class QuorumPut[P: AnyPut]:
         return PreviousRecord(record, marker, NO_PREVIOUS)
 
     def replicate(self, put: P, plan: PutPlan, found: PreviousRecord, made: PreparedPut, flags: int) -> None:
-        """Store the new record and send it to the replicas. Under load it joins a batch; otherwise it is sent alone."""
+        """Store the new record and send it to the replicas. Under load it joins a peer batch."""
         commits = self.parts.storage.commits
         if self._batches.takes(put, plan, made.body) and (not commits.holds(put.key) or self._keeps_order(put)):
             batched = BatchedPut(put, plan, made.body, flags, made.previous_digest, made.result)

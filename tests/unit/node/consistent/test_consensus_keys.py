@@ -16,8 +16,8 @@ from quorate.values.consensus import records
 from quorate.values.elements.changes import ADD, ASSIGN, IF_ABSENT, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.values.elements.elements import COUNTER, HASH
 from quorate.values.requests import PutRequest
+from tests.support.clusters.consensus_cluster import put, read_values
 from tests.support.clusters.exchange_cluster import damage_record
-from tests.support.clusters.register_cluster import put, read_values
 from tests.support.clusters.small_cluster import SmallCluster
 
 CONFLICTS_NONE = BucketProperties(conflicts="none", strict=True)

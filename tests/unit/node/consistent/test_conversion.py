@@ -16,9 +16,9 @@ from quorate.values.consensus.records import decode_consensus_record, merge_enco
 from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.requests import ChangeElements, PutRequest
+from tests.support.clusters.consensus_cluster import consensus_cluster, proposals_to, put, read_values
 from tests.support.clusters.conversion_cluster import cluster_with_stalled_plan
 from tests.support.clusters.exchange_cluster import stored_key
-from tests.support.clusters.register_cluster import proposals_to, put, read_values, register_cluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_of
 from tests.support.protocols.writes import make_write
 
@@ -120,7 +120,7 @@ def test_the_second_replication_round_of_a_put_writes_nothing_after_its_bucket_w
 
 
 def test_requests_queued_on_a_conflicts_none_key_fail_when_its_bucket_becomes_always_writable() -> None:
-    cluster = register_cluster(3)
+    cluster = consensus_cluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.drops = proposals_to(first, second, third)
     answers: list[Any] = []

@@ -12,8 +12,8 @@ from quorate.metadata.paxos.ledger import LedgerState, Memory
 from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.values.requests import PutRequest
+from tests.support.clusters.consensus_cluster import put, read_values
 from tests.support.clusters.exchange_cluster import stored_key
-from tests.support.clusters.register_cluster import put, read_values
 from tests.support.clusters.small_cluster import SmallCluster
 
 

@@ -12,13 +12,13 @@ from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.consensus.records import CLOCK_ENTRIES_MAX, decode_consensus_record, encode_consensus_record
 from quorate.values.requests import PutRequest
-from tests.support.clusters.register_cluster import proposals_to, put, read_values, register_cluster
+from tests.support.clusters.consensus_cluster import consensus_cluster, proposals_to, put, read_values
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.clusters.small_machine import Ports, World
 
 
 def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
-    cluster = register_cluster(3, durability="fsync")
+    cluster = consensus_cluster(3, durability="fsync")
     first, second, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
     cluster.world.run(50)

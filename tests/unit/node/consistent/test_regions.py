@@ -15,8 +15,8 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.membership import Join, Leave, MembershipChange, Region, RenameRegion
 from quorate.interface.store import Admin, KeysRequest
 from tests.support.clusters.bootstrap_cluster import set_bucket
+from tests.support.clusters.consensus_cluster import cut_off, kill_and_wait
 from tests.support.clusters.membership_cluster import MembershipCluster
-from tests.support.clusters.register_cluster import cut_off, kill_and_wait
 
 EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 KEYS = [b"k%d" % index for index in range(10)]

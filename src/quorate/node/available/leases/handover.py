@@ -117,7 +117,7 @@ class Handover:
         for one in requests:
             if tracker is not None and type(one.outcome) is tuple:
                 self._takes_by_request[one], is_vague = tracker.next(one.request.changes, one.outcome)
-                # The changes of a batch that replaces its key do not show which values its client gets.
+                # The changes of a key transaction that replaces its key do not show which values its client gets.
                 is_vague = is_vague or (type(one.request) is CommitHeld and guards_whole_key(one.request.changes[0]))
                 self._vague_requests += [one] * is_vague
 

@@ -1,14 +1,14 @@
-"""The coordinator's part in a *batch*: a MULTI, a script or some pipelined commands on one always-writable key.
+"""The coordinator's part in a key transaction.
 
-The batch runs on its client's node (`data.transactions.one_key`), and sends two requests, which both wait in the key's
-queue. The first fetches this node's record. The second, the *commit*, is applied under the key's lease, and only if the
-key is still as it was fetched. Otherwise it is refused with the current record, and the batch runs again.
+The transaction runs on its client's node (`data.transactions.one_key`), and sends two requests, which both wait in the
+key's queue. The first fetches this node's record. The second, the *commit*, is applied under the key's lease, and only
+if the key is still as it was fetched. Otherwise it is refused with the current record, and the transaction runs again.
 
-That check alone makes a batch atomic. But on a busy key it would always fail. So the coordinator *holds* the key's
-queue from each such reply until the commit, for a short time. Losing a hold costs only a rerun.
+That check alone makes a transaction atomic. But on a busy key it would always fail. So the coordinator *holds* the
+key's queue from each such reply until the commit, for a short time. Losing a hold costs only a rerun.
 
 Rejected: running the commands here. Scripts, long reads and tracked keys need the client's node, so there would be two
-ways to run each batch.
+ways to run each transaction.
 """
 
 from collections.abc import Callable
@@ -64,7 +64,7 @@ class _Hold:
 
 
 class KeyTransactions:
-    """Serves the requests of batches, and holds a key's queue between them."""
+    """Serves the requests of key transactions, and holds a key's queue between them."""
 
     def __init__(self, path: Path[Any], leases: Leases) -> None:
         self.path: Final = path
@@ -113,14 +113,14 @@ class KeyTransactions:
 
 
 class _Commit(ElementOperation):
-    """Applies the changes of a batch, if the key is as the batch has read it."""
+    """Applies the changes of a transaction, if the key is as the transaction has read it."""
 
-    def __init__(self, batches: KeyTransactions, key: bytes, one: WaitingRequest[CommitHeld], done: Done) -> None:
-        super().__init__(batches.path, batches.leases, key, [one], done)
-        self._batches = batches
+    def __init__(self, transactions: KeyTransactions, key: bytes, one: WaitingRequest[CommitHeld], done: Done) -> None:
+        super().__init__(transactions.path, transactions.leases, key, [one], done)
+        self._transactions = transactions
         self._commit: Final = one.request
         self._changed_key: GetResult | None = None
-        """The key's current value, if it differs from what the batch has read."""
+        """The key's current value, if it differs from what the transaction has read."""
 
     def _apply_requests(
         self, found: PreviousRecord, rules: WriteRules, is_correctable: bool
@@ -144,7 +144,7 @@ class _Commit(ElementOperation):
             return
         if self._lease is not None:
             self._lease.release()
-        self._batches.hold_and_answer(self._key, self._requests.pop(), self._changed_key, self._on_done)
+        self._transactions.hold_and_answer(self._key, self._requests.pop(), self._changed_key, self._on_done)
 
     def _go_on_without_majority(self) -> None:
         self._lacks_majority = True
@@ -184,6 +184,6 @@ class _Commit(ElementOperation):
     def _end_operation(self, result: PutResult | Failure) -> None:
         for one in self._requests:
             if type(one.outcome) is tuple:
-                # The client's node has the replies. It learns only whether the batch has written.
+                # The client's node has the replies. It learns only whether the transaction has written.
                 one.outcome = (int(len(self._changes[0]) > 1),)
         super()._end_operation(result)

@@ -159,7 +159,7 @@ class KeyQueues:
         if not waiting:
             del self.waiting[key]
             return
-        count = _count_batchable_requests(waiting)
+        count = _count_combinable_requests(waiting)
         waiting, self.waiting[key] = waiting[:count], waiting[count:]
         for one in waiting:
             one.begun = True
@@ -175,7 +175,7 @@ class KeyQueues:
                 one.refuse_if_abandoned()
 
 
-def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
+def _count_combinable_requests(waiting: list[WaitingRequest]) -> int:
     """How many requests from the front of the queue one operation can serve.
 
     A very large write runs alone, and so do a hold and a check of whether a failed pop took effect. In one operation,

@@ -7,7 +7,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.replica.consensus.messages import Accept
 from quorate.values.requests import PutRequest
-from tests.support.clusters.register_cluster import register_cluster
+from tests.support.clusters.consensus_cluster import consensus_cluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_to, no_messages
 
 pytestmark = pytest.mark.cheap_cases
@@ -30,7 +30,7 @@ def list_one_page(cluster: SmallCluster, node: int, request: KeysRequest) -> Key
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("delay_ms", [0.2, 0.8, 1.5])
 def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, delay_ms: float) -> None:
-    cluster = register_cluster(3)
+    cluster = consensus_cluster(3)
     first, *others = cluster.preference_list(KEY)[0]
     cluster.put(first, KEY, b"decided")
     cluster.apply_tails()
@@ -51,7 +51,7 @@ def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, de
 @pytest.mark.parametrize("request_", LISTING_REQUESTS)
 @pytest.mark.parametrize("delete", [False, True])
 def test_a_listing_resolves_a_write_that_only_one_replica_has_accepted(request_: KeysRequest, delete: bool) -> None:
-    cluster = register_cluster(3)
+    cluster = consensus_cluster(3)
     first, second, third = cluster.preference_list(KEY)[0]
     cluster.drops = messages_to([third], Accept)
     cluster.put(first, KEY if delete else b"{t}other", b"decided")
@@ -67,7 +67,7 @@ def test_a_listing_resolves_a_write_that_only_one_replica_has_accepted(request_:
 
 
 def test_a_listing_on_a_healthy_cluster_reads_no_key_individually() -> None:
-    cluster = register_cluster(3)
+    cluster = consensus_cluster(3)
     for index in range(20):
         cluster.put(1, b"{t}%02d" % index, b"v")
         if index % 2:

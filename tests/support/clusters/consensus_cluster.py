@@ -11,7 +11,7 @@ from tests.support.clusters.small_cluster import Rule, SmallCluster, messages_to
 from tests.support.protocols.writes import make_write
 
 
-def register_cluster(size: int, **more: Any) -> SmallCluster:
+def consensus_cluster(size: int, **more: Any) -> SmallCluster:
     """A cluster whose buckets have `conflicts=none` and a replica on every node."""
     quorum = size // 2 + 1
     return SmallCluster(
