@@ -65,14 +65,15 @@ def facts_in_pipeline(connection: RespConnection, command: Command, arguments: l
     shares_tag = bool(ticket.tagged) and tickets.has_neighbours(connection, ticket)
     if ticket.runs_alone or not command.may_travel:
         return facts_alone(connection, command, arguments)
-    would_wait = tickets.would_wait(connection, command, ticket)
-    if streak is None and not shares_tag and not would_wait:
+    follows_neighbour = streak is not None or shares_tag
+    if not follows_neighbour and not tickets.would_wait(connection, command, ticket):
         return facts_alone(connection, command, arguments)
     facts = _facts_in(Place.PIPELINED, connection, command, arguments)
     if facts.bucket is Bucket.CONSENSUS:
         _add_group(connection, command, arguments, facts)
     elif facts.bucket is Bucket.ALWAYS_WRITABLE:
         facts.shares_tag = shares_tag
+        would_wait = not follows_neighbour or tickets.would_wait(connection, command, ticket)
         # Changes of different members share a write at their coordinator anyway, which costs less than joining them.
         facts.waits = would_wait and not connection.pipeline.key_order.can_run_beside_waiting(ticket)
         if command.may_merge or (shares_tag and command.may_join_run):
