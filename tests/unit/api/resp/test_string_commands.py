@@ -6,6 +6,7 @@ import pytest
 
 from quorate.base import limits
 from quorate.base.failure import Code, Failure
+from quorate.dynamo.requests import GetRequest
 from quorate.interface.store import ExpiryRequest
 from quorate.values.pages.selections import BEING_FILTERED_ERROR
 from tests.support.protocols.resp_session import Session, command
@@ -240,26 +241,29 @@ def test_a_multi_key_write_that_partly_fails_has_an_unknown_outcome() -> None:
     session = Session()
     session.store.fail_next = [UNAVAILABLE_FAILURE]
     assert session.error("MSET", "a", 1).startswith("UNAVAILABLE")
-    session.store._answer = _fail_second()  # type: ignore[method-assign]
+    session.store._answer = _fail_put(2, [])  # type: ignore[method-assign]
     error = session.error("MSET", "a", 1, "b", 2)
     assert error == "UNKNOWN only 1 of 2 keys are known to be done: no quorum (no answer from n2)"
 
 
-def _fail_second() -> Any:
-    answered: list[Any] = []
+def _fail_put(number: int, puts: list[Any]) -> Any:
+    """Return an `_answer` that lists the puts, and fails one. An MSET reads its keys first."""
 
     def answer(request: Any, reply: Any, work: Any) -> None:
-        answered.append(request)
-        reply(Failure("unavailable", "no quorum", ["n2"]) if len(answered) == 2 else work())
+        is_put = not isinstance(request, GetRequest)
+        if is_put:
+            puts.append(request)
+        reply(Failure("unavailable", "no quorum", ["n2"]) if is_put and len(puts) == number else work())
 
     return answer
 
 
 def test_a_multi_key_command_requests_no_more_keys_after_a_failure() -> None:
     session = Session()
-    session.store.fail_next = [UNAVAILABLE_FAILURE]
+    puts: list[Any] = []
+    session.store._answer = _fail_put(1, puts)  # type: ignore[method-assign]
     session.error("MSET", *[part for i in range(10) for part in (f"k{i}", i)])
-    assert len(session.store.requests) == 1
+    assert len(puts) == 1
 
 
 def test_a_key_named_twice_is_deleted_once() -> None:
