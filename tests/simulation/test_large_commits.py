@@ -5,7 +5,7 @@ import pytest
 from quorate.net.waits import pause
 from quorate.node.consistent.groups import commits
 from quorate.node.consistent.transactions import one_round
-from quorate.node.consistent.transactions.batch_puts import BatchPuts
+from quorate.node.consistent.transactions.program_batches import ProgramBatches
 from quorate.replica.consensus import tail, tail_store
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import run
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.sources]
 
 @pytest.fixture(autouse=True)
 def every_commit_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(BatchPuts, "group_for", lambda self, keys: ())
+    monkeypatch.setattr(ProgramBatches, "group_for", lambda self, keys: ())
     monkeypatch.setattr(one_round, "_fits_one_step", lambda request: False)
     monkeypatch.setattr(one_round, "_LARGE_KEYS_MIN", 2)
     monkeypatch.setattr(commits, "CHANGES_PER_STEP_MAX", 2)

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from quorate.base import limits
-from quorate.node.consistent.transactions.batch_puts import BatchPuts
+from quorate.node.consistent.transactions.program_batches import ProgramBatches
 from tests.support.clusters.transaction_cluster import TransactionCluster
 from tests.support.protocols.cluster_client import ClusterClient
 from tests.unit.api.resp.outages import KEY, Outage
@@ -19,7 +19,7 @@ BLOCKING_MOVE = ("BLMOVE", KEY, "b:work", "LEFT", "LEFT", 0)
 def place(request, monkeypatch):
     """Selects whether pops run at the leader of their keys' replica group."""
     if request.param != "at the leader":
-        monkeypatch.setattr(BatchPuts, "group_for", lambda self, keys: ())
+        monkeypatch.setattr(ProgramBatches, "group_for", lambda self, keys: ())
 
 
 def start_pop_in_outage(

@@ -1,7 +1,10 @@
-"""Names the keys that hold the replies to this node's program batches (`node.consistent.groups.batches`).
+"""Names the *batch keys*, which store the completion records of this node's program batches.
 
-A batch key must be in the batch's group, so that one entry has both the writes and their completion record. Each batch
-in flight has its own key, so a waiting batch delays no other, and a key stores the replies of only one batch.
+The record holds a batch's replies, so that a resend does not run it twice (`node.consistent.groups.batches`). A batch
+key must be in the batch's group, so that one entry has both the writes and the record. Like any write, a batch goes to
+the leader of the key that stores its record. So a resend finds the record even after the group has split.
+
+Each batch in flight has its own key, so a waiting batch delays no other, and a key stores only one batch's replies.
 """
 
 from typing import Final
@@ -17,7 +20,7 @@ _CACHED_KEYS_MAX: Final = 16_384
 
 
 class BatchKeys:
-    """Finds and caches key names that hash to a given replica group."""
+    """Finds and caches the names of batch keys that hash to a given replica group."""
 
     def __init__(self, node: NodeContext, groups: Groups) -> None:
         self._node = node
@@ -25,9 +28,9 @@ class BatchKeys:
         self._ring_version = 0
         self._cached_keys: dict[tuple[bytes, Group, int], bytes] = {}
 
-    def beside(self, used: KeyName, group: Group, slot: int) -> KeyName:
-        """Return the batch key for `slot` that belongs to `group`. It is in the same bucket as `used`."""
-        bucket, version = used[0], self._node.view.version
+    def key_for_record(self, bucket: bytes, group: Group, slot: int) -> KeyName:
+        """Return the key in `bucket` and `group` that stores the completion record of the batch in `slot`."""
+        version = self._node.view.version
         if version != self._ring_version or len(self._cached_keys) >= _CACHED_KEYS_MAX:
             self._ring_version, self._cached_keys = version, {}
         name = self._cached_keys.get((bucket, group, slot))

@@ -23,11 +23,11 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.tree_builder import TreeBuilder
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
-from quorate.node.consistent.transactions.batch_puts import BatchPuts
 from quorate.node.consistent.transactions.bulk_reads import BulkReads
 from quorate.node.consistent.transactions.commit_records import OwnCommitRecords
 from quorate.node.consistent.transactions.guarded_deletes import GuardedDeletes
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
+from quorate.node.consistent.transactions.program_batches import ProgramBatches
 from quorate.node.consistent.transactions.speculative_reads import read_speculatively
 from quorate.node.consistent.transactions.steps import (
     StepResult,
@@ -93,7 +93,7 @@ class Committer:
         self.delete_at = deletes.delete_at
         self.read_decided = BulkReads(node).read
         self.watches = Watches(node, groups)
-        self.batches = BatchPuts(node, groups, self._one_round, backup_pause, self.label)
+        self.batches = ProgramBatches(node, groups, self._one_round, backup_pause, self.label)
         self._tree_builder = TreeBuilder(node)
         self._commit_records = OwnCommitRecords(node, backup_pause)
 

@@ -1,4 +1,4 @@
-"""Builds the `RunPrograms` that takes a program batch to its group's leader, and is safe to resend."""
+"""Finds the group whose leader can run a program, and builds the `RunPrograms` that takes a batch there."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -29,7 +29,7 @@ CACHED_BUCKETS_MAX: Final = 4_096
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class BatchPuts:
+class ProgramBatches:
     """Implements `values.transactions.protocol.LeaderBatches`, which describes the methods."""
 
     def __init__(
@@ -102,8 +102,8 @@ class BatchPuts:
             if traffic.countdown <= 0:
                 traffic.sample(bucket, key, writes)
         used = next((key for key, writes in uses if writes), uses[0][0])
-        holder = self._batch_keys.beside(in_live_epoch(self._node, used), group, slot)
-        request, close = self._label(RunPrograms(*holder, _encode(batch)))
+        batch_key = self._batch_keys.key_for_record(in_live_epoch(self._node, used)[0], group, slot)
+        request, close = self._label(RunPrograms(*batch_key, _encode(batch)))
         return request, self._backup_pause.counted(close)
 
     def serve_programs(self, begin: BeginBatch, publisher: Publisher) -> None:
