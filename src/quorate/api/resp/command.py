@@ -122,7 +122,7 @@ class Command:
         may_share = self.runs_on_copies and not (self.lists or self.is_pop or "stays_with_client" in traits)
         self.may_join = may_share and self.target_database is None
         self.is_overwrite = self.name in _OVERWRITES
-        self.may_join_run = may_share and self.on_one_key and (self.is_overwrite or self.reads_keys)
+        self.may_join_run = may_share and self.on_one_key and ("put_of" in traits or self.reads_keys)
         self.may_merge = self.name == "mset"
 
     @property

@@ -15,6 +15,7 @@ from quorate.data.events import Events, EventsOf
 from quorate.data.keys import CONDITIONS_NEED, Key
 from quorate.data.rights import Need
 from quorate.data.transactions.overwrites import Step
+from quorate.values.requests import PutRequest
 
 Handler = Callable[[Any, list[bytes]], None]
 """Runs a command. It gets the `RespConnection` and all arguments, starting with the name, after their count is checked.
@@ -92,6 +93,8 @@ class Traits(TypedDict, total=False):
     """True if the command replaces or deletes whole keys, whatever they hold."""
     overwrite_steps: Callable[[Any, list[bytes]], list[Step]]
     """Given the `Call` and the arguments, returns the writes of such a command, or of one that changes a TTL."""
+    put_of: Callable[[Any, list[bytes]], PutRequest]
+    """Like `overwrite_steps`, for a command whose only step is a put. It can join a run (`ordering.set_runs`)."""
     amount_of: Callable[[list[bytes]], int]
     """Given the arguments, returns the integer that the command adds to its key. Raises `CallerError`."""
 

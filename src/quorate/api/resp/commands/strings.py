@@ -89,18 +89,26 @@ def _ttl_of_setex(arguments: list[bytes]) -> int:
     return min(unit_ms * ttl, TTL_MS_MAX)
 
 
-def _put_step(call: Call, key: Key, value: bytes, ttl_ms: int = BUCKET, expiry_ms: int = 0) -> Step:
+def _put_step(call: Call, key: Key, value: bytes, ttl_ms: int = BUCKET, expiry_ms: int = 0) -> PutRequest:
     call.database.check_value(value)
     return PutRequest(*key, value, ttl_ms=ttl_ms, expiry_ms=expiry_ms)
 
 
-def _steps_of_set(call: Call, arguments: list[bytes]) -> list[Step]:
+def _put_of_set(call: Call, arguments: list[bytes]) -> PutRequest:
     options = parse_set(arguments, call.now_ms())
-    return [_put_step(call, call.key(arguments[1]), arguments[2], options.ttl_ms, options.expiry_ms)]
+    return _put_step(call, call.key(arguments[1]), arguments[2], options.ttl_ms, options.expiry_ms)
+
+
+def _put_of_setex(call: Call, arguments: list[bytes]) -> PutRequest:
+    return _put_step(call, call.key(arguments[1]), arguments[3], _ttl_of_setex(arguments))
+
+
+def _steps_of_set(call: Call, arguments: list[bytes]) -> list[Step]:
+    return [_put_of_set(call, arguments)]
 
 
 def _steps_of_setex(call: Call, arguments: list[bytes]) -> list[Step]:
-    return [_put_step(call, call.key(arguments[1]), arguments[3], _ttl_of_setex(arguments))]
+    return [_put_of_setex(call, arguments)]
 
 
 def _steps_of_mset(call: Call, arguments: list[bytes]) -> list[Step]:
@@ -250,6 +258,7 @@ COMMANDS = [
         is_one_put=lacks_option(3, b"KEEPTTL", *COMPARISON_OPTIONS),
         overwrites=lacks_option(3, b"GET", b"KEEPTTL", b"NX", b"XX", *COMPARISON_OPTIONS),
         overwrite_steps=_steps_of_set,
+        put_of=_put_of_set,
         example="$s w NX",
     ),
     on_key(
@@ -291,6 +300,7 @@ COMMANDS = [
         is_one_put=True,
         overwrites=True,
         overwrite_steps=_steps_of_setex,
+        put_of=_put_of_setex,
         example="$s 9 v",
     ),
     on_key(
@@ -306,6 +316,7 @@ COMMANDS = [
         is_one_put=True,
         overwrites=True,
         overwrite_steps=_steps_of_setex,
+        put_of=_put_of_setex,
         example="$s 9 v",
     ),
     on_keys(

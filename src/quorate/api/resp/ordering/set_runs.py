@@ -6,7 +6,7 @@ Those wait until the earlier puts have ended, and then begin a new run.
 
 from collections import deque
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -26,7 +26,7 @@ from quorate.values.requests import PutRequest
 
 def add_set(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
     call = ClientCall(connection)
-    request = cast(PutRequest, command.traits["overwrite_steps"](call, arguments)[0])
+    request = command.traits["put_of"](call, arguments)
     tag = hashed_part(arguments[1])
     sets: _TaggedSets | None = connection.pipeline.sets_by_tag.get(tag)
     if sets is None:
