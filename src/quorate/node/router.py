@@ -55,6 +55,7 @@ from quorate.values.request_parts import uses_hold, value_bytes_of
 from quorate.values.requests import (
     ChangeElements,
     FetchAndHold,
+    Inquiry,
     PutRequest,
     RunPrograms,
     TransactionStep,
@@ -158,7 +159,7 @@ class Router(NodeContext):
                 self._plain_path.put(PlainPut(bucket, request, reply, limit, caught_up))
             case ChangeElements() | FetchAndHold():
                 self._merging_path.put(Put(bucket, request, reply, limit))
-            case TransactionStep() | TransactionWrite() | RunPrograms():
+            case TransactionStep() | TransactionWrite() | RunPrograms() | Inquiry():
                 self.group_path.put(Put(bucket, request, reply, limit))  # Its admission refuses them.
 
     def pause_leaders(self, members: list[int]) -> Awaitable[None]:

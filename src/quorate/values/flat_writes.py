@@ -15,7 +15,7 @@ from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
 from quorate.base.ranges import Body, Count
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import PlainPutRequest
-from quorate.dynamo.versions.record import VersionVector
+from quorate.dynamo.versions.record import Context, VersionVector
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, PeerRequest
@@ -36,12 +36,14 @@ from quorate.values.requests import (
     AGE_MAX_MS,
     AGE_UNKNOWN,
     FIRST_ATTEMPT,
+    NO_VERSION,
     ChangeElements,
     CommitHeld,
     DataWrite,
     Delivery,
     ExpiryByConsensus,
     FetchAndHold,
+    Inquiry,
     OriginNode,
     PutRequest,
     RunPrograms,
@@ -54,6 +56,8 @@ from quorate.values.step_types import CommitAll, CommitLarge, Step, WritingStep
 
 _FETCH_CHANGES: Final = (Change(REQUIRE_TYPE, COUNTER),)
 """The changes in a flat `FetchAndHold`. Quorate 0.17 needs them to choose its path, and never applies them."""
+_INQUIRY_CONTEXT: Final = Context(NO_VERSION)
+"""A flat `Inquiry` is a delete on the condition that the key has this version, so Quorate 0.17 always refuses it."""
 
 
 @final
@@ -159,6 +163,8 @@ def flatten(request: WriteRequest) -> FlatWrite:
     if type(request) is TransactionStep:
         condition = condition_of(request)
         return FlatWrite(bucket, key, context=request.context, condition=condition, step=request.step, **options)
+    if type(request) is Inquiry:
+        return FlatWrite(bucket, key, context=_INQUIRY_CONTEXT, delete=True, condition=IF_UNCHANGED, **options)
     return FlatWrite(bucket, key, changes=_FETCH_CHANGES, hold=FlatHold(request.token, request.hold_ms), **options)
 
 
@@ -233,13 +239,20 @@ def unflatten(flat: FlatWrite) -> WriteRequest:
     step = flat.step
     if step is None:
         if not flat.changes:
-            return _put_in(flat)
+            return _conditional_write_in(flat) if flat.condition else _put_in(flat)
         return _held_write_in(flat, flat.hold) if flat.hold is not None else _plain_changes_in(flat)
     if type(step) is RunBatch:
         return RunPrograms(flat.bucket, flat.key, step.programs, **options_of(flat))
     if isinstance(step, WritingStep):
         return with_step(_changes_in(flat) if flat.changes else _put_in(flat), step)
     return TransactionStep(flat.bucket, flat.key, step, flat.context, **options_of(flat))
+
+
+def _conditional_write_in(flat: FlatWrite) -> PutRequest | Inquiry:
+    never_holds = flat.condition == IF_UNCHANGED and flat.context == _INQUIRY_CONTEXT
+    if never_holds and flat.delete and flat.delivery is not None:
+        return Inquiry(flat.bucket, flat.key, **options_of(flat))
+    return _put_in(flat)
 
 
 def _held_write_in(flat: FlatWrite, hold: FlatHold) -> FetchAndHold | CommitHeld:

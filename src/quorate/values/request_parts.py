@@ -13,6 +13,7 @@ from quorate.values.requests import (
     DataWrite,
     ExpiryByConsensus,
     FetchAndHold,
+    Inquiry,
     PutRequest,
     RunPrograms,
     TransactionRequest,
@@ -71,10 +72,13 @@ def value_bytes_of(request: WriteRequest) -> int:
 
 
 def condition_of(request: WriteRequest) -> int:
+    """Return the condition of `request`. An inquiry counts as a write whose condition never holds."""
     if type(request) is TransactionStep:
         return IF_UNCHANGED if type(request.step) in (Guard, Validate) else ALWAYS
     write = data_write_of(request)
-    return ALWAYS if write is None else write.condition
+    if write is not None:
+        return write.condition
+    return IF_UNCHANGED if type(request) is Inquiry else ALWAYS
 
 
 def publication_of(request: WriteRequest) -> bytes:

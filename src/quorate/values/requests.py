@@ -8,6 +8,7 @@
 | `ExpiryByConsensus` | change a TTL | `conflicts=none` |
 | `TransactionStep`, `TransactionWrite` | take a step of a transaction | `conflicts=none` |
 | `RunPrograms` | run whole transactions at a leader | `conflicts=none` |
+| `Inquiry` | find out whether an earlier write took effect | `conflicts=none` |
 
 `node.router` chooses a path by the kind. Peers and stored intents get another form (`values.flat_writes`).
 A *pop* removes and returns an element, as LPOP does.
@@ -29,6 +30,8 @@ AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
 """The `age_ms` of a first attempt that sets `repeated`. A client sets that flag from the start if it may resend the
 write much later, as an import does when it resumes. So `repeated` alone does not show that a request is a retry."""
+NO_VERSION: Final = {1: 1}
+"""A version that no key has, because member 0 does not exist."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -194,8 +197,15 @@ class RunPrograms(WriteEnvelope, frozen=True):
     """The encoded `values.transactions.protocol.ProgramBatch`."""
 
 
+@final
+class Inquiry(WriteEnvelope, frozen=True):
+    """Asks about the earlier write that has the same `delivery`, and gets its reply if it took effect. Otherwise the
+    reply is not `done`, and leaves a completion record that stops that write for good. The key's value stays as it is.
+    """
+
+
 MergingWrite = ChangeElements | FetchAndHold
 """What the merging path serves."""
 TransactionRequest = TransactionStep | TransactionWrite | RunPrograms
-WriteRequest = DataWrite | FetchAndHold | TransactionRequest
+WriteRequest = DataWrite | FetchAndHold | TransactionRequest | Inquiry
 """A write of any kind."""

@@ -20,6 +20,7 @@ from quorate.values.requests import (
     Delivery,
     ExpiryByConsensus,
     FetchAndHold,
+    Inquiry,
     OriginNode,
     PutRequest,
     RunPrograms,
@@ -67,6 +68,7 @@ def every_kind(**options):
         with_step(put, Prepare(INTENT)),
         with_step(change, LockedWrite(4)),
         RunPrograms(b"b", b"k", b"programs", **options),
+        Inquiry(b"b", b"k", **{"delivery": OPTIONS["delivery"], **options}),
     ]
 
 
@@ -88,6 +90,14 @@ def test_a_step_is_sent_and_applied_with_what_routing_has_added_to_its_envelope(
     added = {"bucket": b"other", "delivery": OPTIONS["delivery"]}
     routed = replace(with_step(PUT, LockedWrite(4)), **added)
     assert routed_write(routed) == decode_write(encode_write(routed)).write == replace(PUT, **added)
+
+
+def test_an_inquiry_is_sent_as_the_conditional_delete_that_quorate_0_17_sends():
+    label = OPTIONS["delivery"]
+    delete = PutRequest(b"b", b"k", context=Context({1: 1}), delete=True, condition=IF_UNCHANGED, delivery=label)
+    assert encode_write(Inquiry(b"b", b"k", delivery=label)) == encode_write(delete)
+    outdated = replace(delete, context=Context({1: 1}, 0, 99))  # A client's delete after its bucket was replaced.
+    assert decode_write(encode_write(outdated)) == outdated
 
 
 def test_fields_keep_the_positions_that_quorate_0_17_reads():

@@ -1,8 +1,8 @@
 """Finds out whether a commit that got no answer took effect.
 
-The commit has a unique label, and leaves a completion record in its key (`values.consensus.completions`). An *inquiry*
-is a write with the same label and a condition that never holds. It gets the commit's reply if that record exists.
-Otherwise it leaves a record of its own, which stops the commit if it is still in flight.
+The commit has a unique label, and leaves a completion record in its key (`values.consensus.completions`). An `Inquiry`
+has the same label, and gets the commit's reply if that record exists. Otherwise it leaves a record of its own, which
+stops the commit if it is still in flight.
 
 The commit itself is not repeated, because a pop could then take an element long after its client has left.
 """
@@ -38,11 +38,10 @@ class InDoubtCommit:
         or None if it is still unknown."""
         transactions = self._database.store.transactions()
         session = Session(self._database)  # Use a new session, because the commit's own session may end first.
-        session.adjust(announces=False)  # An inquiry looks like a delete, but changes nothing.
         while is_wanted():
             await session.pause(min(max(self._age_ms() / 4, _INQUIRY_DELAY_MS), _INQUIRY_DELAY_MS_MAX))
             self._request = inquiry = transactions.inquiry(self._request)
-            result = await outcome_of(session, session.put(inquiry))
+            result = await outcome_of(session, session.ask(self._database.store.put, inquiry))
             if isinstance(result, PutResult):
                 return (
                     result

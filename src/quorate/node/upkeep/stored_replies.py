@@ -4,7 +4,7 @@ They are in two places, both in `conflicts=none` buckets:
 
 - A consensus key keeps the replies to forwarded writes and program batches (`values.consensus.completions`). Only their
   sender knows which it still awaits, and such a reply may be the only copy of a popped element. So the sender is asked
-  for a write that changes nothing, but raises its floor.
+  for an `Inquiry`, which changes nothing, but raises its floor.
 - DynamoDB's update records and HTTP's response records are values. They are rewritten without the replies,
   and with the ids, so a retry gets an unknown outcome and does not run twice.
 
@@ -36,8 +36,7 @@ from quorate.replica.streamer import Copy, RangeStreamer, range_of
 from quorate.values.consensus.stored_replies import ReplyId, replies_with_values
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.intent_types import KeyName
-from quorate.values.requests import PutRequest
-from quorate.values.transactions.protocol import refused_put
+from quorate.values.requests import Inquiry, PutRequest
 
 _BATCH_KEYS: Final = 1_024
 """How many keys are changed before the scan waits for its own copies of them."""
@@ -160,7 +159,7 @@ class StoredReplies(Component):
         return RepliesReleased(ask.id, Status.OK)
 
     async def _release(self, key: KeyName) -> None:
-        labelled, close = self._transactions.label(refused_put(*key))
+        labelled, close = self._transactions.label(Inquiry(*key))
         await Wait[PutResult | Failure](partial(self._node.put, self._transactions.inquiry(labelled)))
         close()
 

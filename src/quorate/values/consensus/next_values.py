@@ -53,14 +53,14 @@ from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.flattening import flattening_failure
 from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, sibling_of_earlier_attempt
 from quorate.values.plain.results import get_result
-from quorate.values.requests import DataWrite, Delivery, PutRequest, WriteRequest
+from quorate.values.requests import DataWrite, Delivery, Inquiry, PutRequest, WriteRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
 from quorate.values.versions.contexts import context_of, with_expiry_of
 from quorate.values.versions.retention import has_long_ended_list
 from quorate.values.versions.write_rules import WriteRules
 
-Request = GetRequest | DataWrite
+Request = GetRequest | DataWrite | Inquiry
 Result = GetResult | PutResult | Failure
 
 _NO_PAGES: Final = PageSet()
@@ -186,7 +186,7 @@ class ConsensusValue:
             self._replace_content(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
         self._completions.record_result(delivery, request, result)
 
-    def _apply_once(self, request: DataWrite, delivery: Delivery) -> Result:
+    def _apply_once(self, request: DataWrite | Inquiry, delivery: Delivery) -> Result:
         earlier = self.earlier(delivery)
         if earlier is not None:
             return earlier
@@ -212,7 +212,9 @@ class ConsensusValue:
         try:
             if type(request) is PutRequest:
                 return self._earlier_result(request) or self._put(request)
-            return self._read_current_value() if type(request) is GetRequest else self._put(request)
+            if type(request) is GetRequest:
+                return self._read_current_value()
+            return self._refused_result() if type(request) is Inquiry else self._put(request)
         except WrongType as error:
             return Failure("wrong type", str(error))
         except CallerError as error:

@@ -32,6 +32,7 @@ from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending
 from quorate.values.pages.page_set import PageSet
 from quorate.values.request_parts import changes_of, is_ordinary, routed_write, step_of
 from quorate.values.requests import (
+    NO_VERSION,
     DataWrite,
     FetchAndHold,
     RunPrograms,
@@ -54,7 +55,7 @@ from quorate.values.step_types import (
     VerdictStep,
     WritingStep,
 )
-from quorate.values.transactions.protocol import ABORTED, COMMITTED, NO_VERSION, OPEN, CommitPart
+from quorate.values.transactions.protocol import ABORTED, COMMITTED, OPEN, CommitPart
 from quorate.values.versions.contexts import context_of
 
 REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)

@@ -15,7 +15,7 @@ from quorate.node.consistent.transactions.recovery import TransactionRecovery
 from quorate.values.consensus.next_values import ConsensusValue
 from quorate.values.elements.changes import ALWAYS
 from quorate.values.request_parts import data_write_of, is_ordinary, routed_write
-from quorate.values.requests import DataWrite, TransactionStep, TransactionWrite, WriteRequest
+from quorate.values.requests import DataWrite, Inquiry, TransactionStep, TransactionWrite, WriteRequest
 from quorate.values.step_types import Check, Prepare
 from quorate.values.transactions import intents
 from quorate.values.transactions.protocol import ABORTED, OPEN, CommitPart, CommitRequest
@@ -125,6 +125,8 @@ def writes_ignore_intents(patches: Patches) -> None:
         result = genuine(value, request)
         if type(request) is GetRequest or not (is_ordinary(request) and isinstance(result, intents.Blocked)):
             return result
+        if type(request) is Inquiry:
+            return value.apply(request)
         write = routed_write(request) if type(request) is TransactionWrite else data_write_of(request)
         return result if write is None else value.apply(write)
 

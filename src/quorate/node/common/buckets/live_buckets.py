@@ -29,9 +29,16 @@ from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.common.writes.write_gate import WRITING_STEPS
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.request_parts import condition_of, is_ordinary, routed_write, step_of
-from quorate.values.requests import FetchAndHold, RunPrograms, TransactionWrite, WriteEnvelope, WriteRequest
+from quorate.values.requests import (
+    NO_VERSION,
+    FetchAndHold,
+    Inquiry,
+    RunPrograms,
+    TransactionWrite,
+    WriteEnvelope,
+    WriteRequest,
+)
 from quorate.values.step_types import Guard, LockedWrite, Reserve
-from quorate.values.transactions.protocol import NO_VERSION
 
 Reply = Callable[[Any], None]
 
@@ -168,7 +175,7 @@ class LiveBuckets(Component):
             write = routed_write(request)
             renewed = self.without_outdated_context(write)
             return request if renewed is write else replace(request, write=renewed)
-        if type(request) is FetchAndHold or type(request) is RunPrograms:
+        if type(request) is FetchAndHold or type(request) is RunPrograms or type(request) is Inquiry:
             return request
         seen = request.context
         if seen is None or not seen.key_hash:

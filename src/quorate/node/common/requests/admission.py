@@ -16,7 +16,7 @@ from quorate.node.common.buckets.new_siblings import may_add_sibling, reply_afte
 from quorate.node.common.context import NodeContext
 from quorate.node.common.limits.quotas import EVICTION_BEHIND
 from quorate.values.request_parts import changes_of, condition_of, is_transactional, needs_leader, uses_hold
-from quorate.values.requests import PutRequest, WriteRequest
+from quorate.values.requests import Inquiry, PutRequest, WriteRequest
 from quorate.values.versions.delete_causes import CAUSES
 
 
@@ -52,7 +52,7 @@ class Admission:
             if bucket.refuses_siblings and put.placement.coordinates and may_add_sibling(request):
                 put.reply = reply_after_check(node, put)
         changes = changes_of(request)
-        if bucket.is_limited and (type(request) is not PutRequest or node.key_uses.needs_all_writes):
+        if bucket.is_limited and (type(request) not in (PutRequest, Inquiry) or node.key_uses.needs_all_writes):
             node.key_uses.note(put.key)  # A removal leaves no time in the record.
         if changes:
             put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])

@@ -28,9 +28,8 @@ from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import takes_data
 from quorate.values.request_parts import changes_of, data_write_of, is_ordinary, may_grow, step_of
-from quorate.values.requests import ChangeElements, RunPrograms, WriteRequest
+from quorate.values.requests import NO_VERSION, ChangeElements, Inquiry, RunPrograms, WriteRequest
 from quorate.values.step_types import Commit, CommitAll, CommitLarge, Guard, Prepare, Reserve
-from quorate.values.transactions.protocol import NO_VERSION
 
 WRITING_STEPS: Final = (Prepare, Commit, CommitAll, CommitLarge)
 
@@ -95,13 +94,13 @@ def _begins_a_write_or_read(request: WriteRequest) -> bool:
 
 
 def _begins_a_write(request: WriteRequest) -> bool:
-    """True if `request` starts a new write. False if it only finishes an earlier write, or has a condition that can
-    never hold and so cannot change anything."""
+    """True if `request` starts a new write. False if it only finishes or asks about an earlier write, or has a
+    condition that can never hold (`LiveBuckets.without_outdated_context`)."""
     if request.origin_node is not None and not takes_data(changes_of(request)):
         return False
     if not is_ordinary(request):
         return type(request) is RunPrograms or type(step_of(request)) in WRITING_STEPS
     write = data_write_of(request)
     if request.delivery is None or write is None:
-        return True
+        return type(request) is not Inquiry
     return not (write.condition == IF_UNCHANGED and write.context is not None and write.context.clock == NO_VERSION)

@@ -2,8 +2,8 @@
 
 Every attempt has the same sequence number, so the leader applies the write once (`values.consensus.completions`).
 
-If a resend is refused, say with WRONGTYPE, an earlier attempt may still take effect. So an *inquiry* follows: a write
-with the same number and a condition that never holds. It gets that attempt's reply, or else stops it for good.
+If a resend is refused, say with WRONGTYPE, an earlier attempt may still take effect. So an `Inquiry` with the same
+number follows. It gets that attempt's reply, or else stops it for good.
 """
 
 from typing import Final
@@ -16,8 +16,7 @@ from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.dynamo.requests import PutReply, PutResult
 from quorate.node.common.context import NodeContext
 from quorate.node.common.peers.pressure import RECHECK_MS
-from quorate.values.requests import WriteRequest
-from quorate.values.transactions.protocol import refused_put
+from quorate.values.requests import Inquiry, WriteRequest
 
 _ATTEMPTS_PER_SEND: Final = 1_000
 """Forwarding numbers its own attempts. A resend must have a higher number than all of them."""
@@ -49,7 +48,7 @@ class ResentWrite:
         if result.kind in ("wrong type", "caller") and self._refusal is None:
             request = self._request
             self._refusal = result
-            self._request = replace(refused_put(request.bucket, request.key), delivery=request.delivery)
+            self._request = Inquiry(request.bucket, request.key, delivery=request.delivery)
             may_pass = True
         is_consensus_key = node.view.bucket(self._request.bucket).uses_consensus
         # Back off: with the usual limit, a slow leader would spend its time on attempts that are already abandoned.

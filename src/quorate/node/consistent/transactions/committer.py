@@ -44,7 +44,7 @@ from quorate.values.consensus.completions import ForwardedWrites
 from quorate.values.elements.changes import long_write_ms
 from quorate.values.intent_types import CommitRecord, Intent, KeyName
 from quorate.values.request_parts import changes_of, condition_of, with_step
-from quorate.values.requests import DataWrite, PutRequest, TransactionStep, WriteEnvelope
+from quorate.values.requests import DataWrite, Inquiry, TransactionStep, WriteEnvelope
 from quorate.values.step_types import (
     Abort,
     Apply,
@@ -63,7 +63,6 @@ from quorate.values.transactions.protocol import (
     CommitRequest,
     CommitResult,
     primary_of,
-    refused_put,
 )
 
 _RETRY_RESULT: Final = CommitResult(False)
@@ -173,8 +172,7 @@ class Committer:
         request, close = self._forwarded_writes.open(request, lambda result: None, born, version)
         return request, lambda: close(None)
 
-    def inquiry(self, labelled: WriteEnvelope) -> PutRequest:
-        """Build a put that checks whether the put `labelled` was applied, and otherwise ensures that it never runs."""
+    def inquiry(self, labelled: WriteEnvelope) -> Inquiry:
         view = self._node.view
         delivery = labelled.delivery
         assert delivery is not None, "it has a label"
@@ -182,7 +180,7 @@ class Committer:
         # version then, so that the Paxos proposer can detect this. Otherwise use the current version.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
-        return replace(refused_put(*_key_name_of(labelled)), delivery=delivery)
+        return Inquiry(labelled.bucket, labelled.key, delivery=delivery)
 
     def bucket_epoch(self, bucket: bytes) -> int:
         return self._node.view.bucket_epochs.entry(bucket).live

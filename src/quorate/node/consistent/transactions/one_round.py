@@ -23,6 +23,7 @@ from quorate.values.intent_types import KeyName
 from quorate.values.request_parts import changes_of, with_step
 from quorate.values.requests import (
     DataWrite,
+    Inquiry,
     PutRequest,
     TransactionStep,
     TransactionWrite,
@@ -78,7 +79,7 @@ class OneRoundCommits:
         node: NodeContext,
         groups: Groups,
         label: Callable[[TransactionWrite], tuple[TransactionWrite, Callable[[], None]]],
-        inquiry: Callable[[WriteEnvelope], PutRequest],
+        inquiry: Callable[[WriteEnvelope], Inquiry],
     ) -> None:
         """`label` numbers a put, so that its retries count as one write. `inquiry` builds the request that asks for
         such a put's outcome."""

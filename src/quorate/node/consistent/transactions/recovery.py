@@ -25,10 +25,10 @@ from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.steps import ask_primary, convert_in_slices, send_to_all
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending
 from quorate.values.request_parts import step_of
-from quorate.values.requests import TransactionStep
+from quorate.values.requests import NO_VERSION, TransactionStep
 from quorate.values.step_types import Abort, Apply, Check, Discard, Forget, KeyStep, Reserve, VerdictStep
 from quorate.values.transactions.intents import Blocked
-from quorate.values.transactions.protocol import ABORTED, COMMITTED, NO_VERSION, OPEN
+from quorate.values.transactions.protocol import ABORTED, COMMITTED, OPEN
 
 CHECK_INTERVAL_MS: Final = 1_000
 _CHECKED_KEYS_PER_MS: Final = 25
