@@ -9,7 +9,8 @@ from quorate.base.failure import Code
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_17
 from quorate.dynamo.quorum.messages import ForwardReply, HintedRead, Read, Write, WriteReply
 from quorate.dynamo.requests import PutResult
-from quorate.values.flat_writes import ForwardPut, unflatten
+from quorate.values.flat_writes import ForwardPut
+from quorate.values.write_encoding import unflatten
 from tests.support.clusters.small_cluster import messages_of, no_messages
 from tests.support.clusters.stalls import freeze, pause, start
 from tests.support.protocols.cluster_client import session_of

@@ -28,8 +28,9 @@ from quorate.metadata.messages import Candidacy
 from quorate.net.codec import encode_messages
 from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.server.directory.data_directory import GROUP_AND_OTHER_BITS, DataDirectory
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.requests import PutRequest
+from quorate.values.write_encoding import flatten
 from tests.support.clusters.small_machine import Ports, World
 from tests.support.processes.cluster import Cluster as RealCluster
 from tests.support.processes.cluster import MakeCluster, run_cli

@@ -16,8 +16,9 @@ from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.available.leases.messages import LeaseReply
 from quorate.node.queries.indexes.messages import FeedAsk, IndexAsk
 from quorate.node.queries.listing.messages import Scan
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.requests import PutRequest
+from quorate.values.write_encoding import flatten
 from tests.support.clusters.small_cluster import SmallCluster, messages_of, no_messages
 from tests.support.clusters.stalls import KINDS, freeze, start
 from tests.support.protocols.cluster_client import ClusterClient, server_of

@@ -13,8 +13,9 @@ from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
 from quorate.values.consensus.record_types import Ballot
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.requests import PutRequest
+from quorate.values.write_encoding import flatten
 from tests.support.project.sampling import examples
 
 UINT64_MAX = (1 << 64) - 1

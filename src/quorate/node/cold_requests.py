@@ -49,10 +49,11 @@ from quorate.replica.retries.deduplication_store import row_keys_of
 from quorate.replica.retries.messages import DeduplicationAsk
 from quorate.storage.cold_reads import RowFinder
 from quorate.values.crdt.messages import PartialWrite
-from quorate.values.flat_writes import ForwardPut, unflatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.request_parts import changes_of
 from quorate.values.requests import AGE_MAX_MS, WriteEnvelope, WriteRequest
+from quorate.values.write_encoding import unflatten
 
 log: Final = logging.getLogger(__name__)
 

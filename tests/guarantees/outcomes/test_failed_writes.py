@@ -12,8 +12,9 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.interface.calls.reports import LocateKey
 from quorate.interface.store import ExpiryRequest
 from quorate.node.consistent.groups.path import change_consensus_expiry
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.requests import PutRequest
+from quorate.values.write_encoding import flatten
 from tests.support.clusters.redis_cluster import RedisCluster, tagged_cluster
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.resp_session import Session, command

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from quorate.dynamo.quorum.messages import ForwardReply
-from quorate.values.flat_writes import ForwardPut, unflatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.key_transactions import KEY_HOLD_MS_MAX
 from quorate.values.requests import CommitHeld
+from quorate.values.write_encoding import unflatten
 from tests.support.clusters.small_cluster import SmallCluster, no_messages
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.support.protocols.command_examples import lines_of

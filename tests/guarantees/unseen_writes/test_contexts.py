@@ -23,12 +23,13 @@ from quorate.node.common.requests.get import result_of
 from quorate.storage.element_types import ObservedReset
 from quorate.values.crdt import seen
 from quorate.values.elements.elements import COUNTER
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.plain.results import written_context
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import client_context, context_of, without_unseen_rounds
+from quorate.values.write_encoding import flatten
 from tests.property.pure_replicas import PureReplicas
 from tests.support.clusters.membership_cluster import KEYS, MembershipCluster
 from tests.support.clusters.small_cluster import SmallCluster, messages_of

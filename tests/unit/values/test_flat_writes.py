@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from quorate.dynamo.versions.record_types import Context
 from quorate.values.elements.changes import ADD, ASSIGN, IF_KEY_PRESENT, IF_UNCHANGED, SWAP_EXPIRY, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY
-from quorate.values.flat_writes import FlatWrite, decode_write, encode_write
+from quorate.values.flat_writes import FlatWrite
 from quorate.values.intent_types import Intent
 from quorate.values.key_transactions import CommitNeed, KeyState
 from quorate.values.put_runs import RunPlace
@@ -29,6 +29,7 @@ from quorate.values.requests import (
     WriteRequest,
 )
 from quorate.values.step_types import Guard, LockedWrite, Prepare, Release
+from quorate.values.write_encoding import decode_write, encode_write
 
 SEEN = Context({7: 3})
 INTENT = Intent(9, 1, (b"b", b"primary"), {})

@@ -27,7 +27,6 @@ from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.consensus.records import encode_consensus_record, pending_in, trace_in
 from quorate.values.elements.changes import ALWAYS, CLEAR, is_long
 from quorate.values.expiry.key_epochs import has_expired, has_live_value
-from quorate.values.flat_writes import decode_data_write, encode_write
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending
 from quorate.values.pages.page_set import PageSet
 from quorate.values.request_parts import changes_of, is_ordinary, routed_write, step_of
@@ -57,6 +56,7 @@ from quorate.values.step_types import (
 )
 from quorate.values.transactions.protocol import ABORTED, COMMITTED, OPEN, CommitPart
 from quorate.values.versions.contexts import context_of
+from quorate.values.write_encoding import decode_data_write, encode_write
 
 REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 DONE: Final = PutResult(EMPTY_CONTEXT, 0)

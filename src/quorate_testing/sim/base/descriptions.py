@@ -50,8 +50,9 @@ from quorate.values.elements.changes import (
     WITHDRAW,
     Change,
 )
-from quorate.values.flat_writes import FlatWrite, flatten
+from quorate.values.flat_writes import FlatWrite
 from quorate.values.requests import WriteRequest
+from quorate.values.write_encoding import flatten
 
 FIELD_LENGTH_MAX = 60
 SHOWN_ID_MODULUS = 1_000_000

@@ -21,8 +21,8 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import Dot, VersionVector
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
-from quorate.values.flat_writes import flatten
 from quorate.values.requests import DataWrite, PutRequest, WriteEnvelope
+from quorate.values.write_encoding import flatten
 from quorate_testing.sim.base.buckets import BUCKET_CHANGING, BUCKET_REGISTERS, BUCKETS
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.descriptions import describe_request, describe_result

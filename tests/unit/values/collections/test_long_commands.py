@@ -20,9 +20,9 @@ from quorate.values.consensus.records import decode_consensus_record
 from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.elements.changes import ASSIGN, Change, adopts_tree
 from quorate.values.elements.elements import HASH
-from quorate.values.flat_writes import decode_write
 from quorate.values.request_parts import changes_of
 from quorate.values.requests import ChangeElements, PutRequest
+from quorate.values.write_encoding import decode_write
 from tests.support.clusters.paged_cluster import (
     both_bucket_kinds,
     client,

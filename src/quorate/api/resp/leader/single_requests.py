@@ -17,8 +17,8 @@ from quorate.data.session import send_write
 from quorate.data.transactions.outbox import PROGRAM_READS, PROGRAM_WRITES, Result, Submission
 from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Sibling
-from quorate.values.flat_writes import decode_data_write, encode_write
 from quorate.values.transactions.protocol import LeaderKeys, Publication
+from quorate.values.write_encoding import decode_data_write, encode_write
 
 GET_MARKER: Final = b"G"
 PUT_MARKER: Final = b"P"

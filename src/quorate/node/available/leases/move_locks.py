@@ -53,7 +53,7 @@ from quorate.values.elements.changes import (
     keeps_expiry,
 )
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.key_transactions import CommitNeed
 from quorate.values.leased_writes import may_read_and_reset, takes_data
 from quorate.values.pages.layout import ELEMENT_BYTES, is_paged, paged_in
@@ -67,6 +67,7 @@ from quorate.values.requests import (
     WriteRequest,
 )
 from quorate.values.versions.contexts import context_of
+from quorate.values.write_encoding import flatten
 
 LOCK_HOLD_MS: Final = 1_000
 """How long a lock may make other requests wait. The limit exists because the lock's holder may have died."""

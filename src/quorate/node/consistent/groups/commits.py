@@ -41,7 +41,6 @@ from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.lock_table import LockTable
 from quorate.values.consensus.next_values import Result
 from quorate.values.elements.changes import are_well_formed
-from quorate.values.flat_writes import decode_write
 from quorate.values.pages.incremental_write import NeedsSteps
 from quorate.values.pages.layout import is_paged
 from quorate.values.request_parts import changes_of, step_of
@@ -55,6 +54,7 @@ from quorate.values.requests import (
 )
 from quorate.values.step_types import CommitAll, CommitLarge, Validate
 from quorate.values.transactions.protocol import CommitPart
+from quorate.values.write_encoding import decode_write
 
 NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
 """The reply to a commit that cannot be done in one round, and must store a pending write (*intent*) in each key first.

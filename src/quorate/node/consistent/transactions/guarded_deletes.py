@@ -19,12 +19,12 @@ from quorate.node.consistent.groups.commit_checks import log_position_hash
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
-from quorate.values.flat_writes import flatten
 from quorate.values.intent_types import KeyName
 from quorate.values.request_parts import with_step
 from quorate.values.requests import PutRequest
 from quorate.values.step_types import CommitAll
 from quorate.values.transactions.protocol import CommitRequest, CommitResult, Group
+from quorate.values.write_encoding import flatten
 
 
 class GuardedDeletes:

@@ -18,7 +18,6 @@ from quorate.node.consistent.groups.commits import KEYS_MAX, NEEDS_INTENTS
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.steps import StepResult, send
 from quorate.values.elements.changes import adopts_tree, is_long, long_write_ms
-from quorate.values.flat_writes import encode_write
 from quorate.values.intent_types import KeyName
 from quorate.values.request_parts import changes_of, with_step
 from quorate.values.requests import (
@@ -32,6 +31,7 @@ from quorate.values.requests import (
 )
 from quorate.values.step_types import CommitAll, CommitLarge, Validate
 from quorate.values.transactions.protocol import CommitPart, CommitRequest, CommitResult, Group
+from quorate.values.write_encoding import encode_write
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _RETRY_MS: Final = 50

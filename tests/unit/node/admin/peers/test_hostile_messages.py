@@ -27,8 +27,9 @@ from quorate.replica.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import digest_of, pack
 from quorate.values.elements.changes import ADD, ASSIGN, RAISE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, encode_score
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.requests import ChangeElements
+from quorate.values.write_encoding import flatten
 from quorate_testing.fuzz.__main__ import FUZZERS_BY_NAME, fuzz
 from tests.support.clusters.exchange_cluster import run_exchange
 from tests.support.clusters.small_cluster import SmallCluster

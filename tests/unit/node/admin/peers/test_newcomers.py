@@ -8,8 +8,9 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.membership import Join
 from quorate.metadata.contents import decode_ring_value, encode_successor
 from quorate.metadata.paxos.protocol import Announcement, Ballot, Prepare, RingValue
-from quorate.values.flat_writes import ForwardPut, flatten
+from quorate.values.flat_writes import ForwardPut
 from quorate.values.requests import PutRequest
+from quorate.values.write_encoding import flatten
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import member
 

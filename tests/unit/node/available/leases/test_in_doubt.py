@@ -18,7 +18,8 @@ from quorate.values.crdt.messages import PartialWrite
 from quorate.values.crdt.takes import TAKE_RECORDS_KEPT_MS
 from quorate.values.elements.changes import REMOVE_SEEN
 from quorate.values.expiry.key_epochs import holds_values
-from quorate.values.flat_writes import ForwardPut, unflatten
+from quorate.values.flat_writes import ForwardPut
+from quorate.values.write_encoding import unflatten
 from quorate_testing.sim.mutants.registry import planted
 from tests.support.clusters.redis_cluster import (
     AP,
