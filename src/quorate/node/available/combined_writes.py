@@ -30,27 +30,30 @@ from quorate.dynamo.requests import PutReply, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.node.available.retries.forwarded import may_repeat
 from quorate.node.common.context import NodeContext
-from quorate.values.request_parts import data_write_of
-from quorate.values.requests import PutRequest, WriteRequest
+from quorate.values.requests import WriteEnvelope, WriteRequest
 
 IN_FLIGHT_MAX: Final = 4
 """How many equal writes of a key are forwarded before the next waits. So a few clients never wait for each other."""
 WAIT_MS_MAX: Final = 50
 """After this long, the waiting writes are sent although none in flight has been answered."""
 
-_SET: Final = 0
-_DELETE: Final = 1
-_COUNTING_DELETE: Final = 2
+# An *overwrite* is what an unconditional write does to its whole key. Only writes with the same one are combined.
+SET: Final = 0
+SET_UNLESS_COLLECTION: Final = 1
+"""A put with `spares_collection`."""
+PLAIN_DELETE: Final = 2
+COUNTING_DELETE: Final = 3
 """A DEL, whose reply says whether the key existed."""
 
 
 class _Window:
     """The writes of one key that can be combined. They wait only while `in_flight` is full."""
 
-    __slots__ = ("in_flight", "name", "waiting")
+    __slots__ = ("in_flight", "name", "overwrite", "waiting")
 
-    def __init__(self, name: object) -> None:
+    def __init__(self, name: object, overwrite: int) -> None:
         self.name: Final = name
+        self.overwrite: Final = overwrite
         self.in_flight: Final[list[Limit]] = []
         """The limits of the forwarded writes, oldest first."""
         self.waiting: list[Put[WriteRequest]] = []
@@ -61,17 +64,16 @@ class CombinedWrites:
         self._node: Final = node
         self._windows: Final[dict[object, _Window]] = {}
 
-    def delays(self, put: Put[WriteRequest]) -> bool:
-        """Take an admitted write that is about to be forwarded. Returns True if it waits, and is answered or routed
-        again later."""
+    def delays(self, put: Put[WriteRequest], overwrite: int) -> bool:
+        """Take an admitted write that is about to be forwarded. Its path names the `overwrite`, such as `SET`. Returns
+        True if it waits, and is answered or routed again later."""
         request = put.request
         if put.is_routed or not _may_combine(request):
             return False
-        spares_collection = type(request) is PutRequest and request.spares_collection
-        name: object = (put.key, _kind_of(request), put.w, request.strict, spares_collection)
+        name: object = (put.key, overwrite, put.w, request.strict)
         window = self._windows.get(name)
         if window is None:
-            window = self._windows[name] = _Window(name)
+            window = self._windows[name] = _Window(name, overwrite)
         if len(window.in_flight) < IN_FLIGHT_MAX:
             window.in_flight.append(put.limit)
             put.reply = partial(self._on_result, window, put.limit, put.reply)
@@ -103,16 +105,16 @@ class CombinedWrites:
         others = window.waiting
         window.waiting = []
         last = others.pop()
-        self._node.route_put(last.request, partial(self._answer_all, last, others), last.limit)
+        self._node.route_put(last.request, partial(self._answer_all, window.overwrite, last, others), last.limit)
 
     def _answer_all(
-        self, sent: Put[WriteRequest], others: list[Put[WriteRequest]], result: PutResult | Failure
+        self, overwrite: int, sent: Put[WriteRequest], others: list[Put[WriteRequest]], result: PutResult | Failure
     ) -> None:
         """Answer the write that was `sent`, and the `others` that it stands for."""
         node = self._node
         if isinstance(result, PutResult):
             node.ports.count("writes_combined", len(others))
-            shared = _result_of_others(sent.request, result)
+            shared = _result_of_others(overwrite, result)
             for put in others:
                 put.reply(shared)
         elif result.kind == "caller" or sent.limit.is_abandoned():
@@ -125,19 +127,12 @@ class CombinedWrites:
         sent.reply(result)
 
 
-def _may_combine(request: WriteRequest) -> bool:
-    """True for the first attempt at an unconditional write of a whole key, without an id, a deadline or a time."""
-    write = data_write_of(request)
-    if write is None or write.context is not None or write.condition or write.forward_id or write.timeout_ms:
-        return False
-    return may_repeat(write) and not (type(write) is PutRequest and write.shared_time)
+def _may_combine(request: WriteEnvelope) -> bool:
+    """True for a first attempt without an id or a deadline."""
+    return not (request.forward_id or request.timeout_ms) and may_repeat(request)
 
 
-def _kind_of(request: WriteRequest) -> int:
-    return _COUNTING_DELETE if type(request) is not PutRequest else _DELETE if request.delete else _SET
-
-
-def _result_of_others(request: WriteRequest, result: PutResult) -> PutResult:
-    if _kind_of(request) != _SET:
+def _result_of_others(overwrite: int, result: PutResult) -> PutResult:
+    if overwrite in (PLAIN_DELETE, COUNTING_DELETE):
         return replace(result, outcomes=(0,) * len(result.outcomes))
     return replace(result, context=Context({}, result.context.time, result.context.key_hash))

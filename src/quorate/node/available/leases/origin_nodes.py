@@ -32,7 +32,7 @@ from quorate.node.common.context import NodeContext
 from quorate.values.elements.changes import EXCHANGE, Change
 from quorate.values.elements.elements import decode_score
 from quorate.values.leased_writes import takes_data
-from quorate.values.requests import ChangeElements, OriginNode
+from quorate.values.requests import ChangeElements, OriginNode, WriteEnvelope
 
 _RETRY_PAUSE_MS: Final = 10
 _NOTHING_REMOVED_TEXT: Final = "the command timed out, and nothing was removed; try again"
@@ -132,9 +132,9 @@ class PendingTakes:
         self._last_attempt_number += 1
         return OriginNode(self._node.ports.number, self._node.storage.epochs.born, self._last_attempt_number)
 
-    def can_resolve(self, request: ChangeElements) -> bool:
-        """True if this node can learn the outcome of `request` without its coordinator."""
-        return request.origin_node in self._attempts and takes_data(request.changes)
+    def can_resolve(self, request: WriteEnvelope) -> bool:
+        """True if this node can learn the outcome of the pop or GETDEL `request` without its coordinator."""
+        return request.origin_node in self._attempts
 
     def accept(self, origin_node: OriginNode, prepared: PreparedTake) -> bool:
         """Record the data that the coordinator is about to remove. Returns False if the client already has its reply or

@@ -13,7 +13,7 @@ from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.requests import GetRequest
 from quorate.net.waits import run
-from quorate.node.available.combined_writes import CombinedWrites
+from quorate.node.available.combined_writes import COUNTING_DELETE, CombinedWrites
 from quorate.node.available.leases.move_locks import first_region_extra_ms, needs_one_coordinator
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.key_transactions import KeyTransactions
@@ -25,9 +25,10 @@ from quorate.node.common.requests.forward import RepeatById
 from quorate.node.common.requests.path import Path
 from quorate.node.common.writes.key_queues import WaitingChanges, WaitingRequest
 from quorate.values.crdt.removals import is_targeted
+from quorate.values.elements.changes import DELETE
 from quorate.values.leased_writes import takes_data
 from quorate.values.request_parts import uses_hold
-from quorate.values.requests import ChangeElements, FetchAndHold, MergingWrite
+from quorate.values.requests import ChangeElements, FetchAndHold, MergingWrite, WriteEnvelope
 
 
 class MergingPath(Path[Put[MergingWrite]]):
@@ -70,7 +71,7 @@ class MergingPath(Path[Put[MergingWrite]]):
         request = put.request
         if type(request) is ChangeElements and request.is_requeue and not put.is_routed:
             run(self.leases.requeuer.put(put.key, request), put.reply)
-        elif not self._combined.delays(put):
+        elif not (_is_del(request) and self._combined.delays(put, COUNTING_DELETE)):
             super()._forward_put(put)
 
     def _new_forward(self, put: Put[MergingWrite]) -> ForwardOperation:
@@ -78,10 +79,12 @@ class MergingPath(Path[Put[MergingWrite]]):
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_steady_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
         policy: RepeatById
-        if type(request) is ChangeElements and may_repeat(request):
+        if type(request) is ChangeElements and _replaces_key(request) and may_repeat(request):
             policy = RepeatAfterSilence(self.node, put, request)
+        elif request.origin_node is not None and type(request) is not FetchAndHold and takes_data(request.changes):
+            policy = _TakeRepeatPolicy(put, self.leases)
         else:
-            policy = _MergingRepeatPolicy(put, self.leases)
+            policy = RepeatById(put)
         forward = ForwardOperation(self.parts, put, targets, policy)
         if put.placement.first_sides:
             forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
@@ -120,21 +123,33 @@ class MergingPath(Path[Put[MergingWrite]]):
             done(key)
 
 
-class _MergingRepeatPolicy(RepeatById):
-    """The forwarding policy of the merging path. For a pop or GETDEL, it gives up on a coordinator that has stopped
-    responding, because this node can learn the outcome from the replicas (`in_doubt`)."""
+class _TakeRepeatPolicy(RepeatById):
+    """The forwarding policy of a pop or GETDEL. It gives up on a coordinator that has stopped responding, because this
+    node can learn the outcome from the replicas (`in_doubt`)."""
 
-    def __init__(self, put: Put[MergingWrite], leases: Leases) -> None:
+    def __init__(self, put: Put[WriteEnvelope], leases: Leases) -> None:
         super().__init__(put)
         self._leases: Final = leases
 
-    def abandon(self, target: int, request: MergingWrite) -> bool:
-        if type(request) is FetchAndHold or not self._leases.pending_takes.can_resolve(request):
+    def abandon(self, target: int, request: WriteEnvelope) -> bool:
+        if not self._leases.pending_takes.can_resolve(request):
             return False
         # Suspect the coordinator, so that the requests that resolve the outcome go to another replica.
         node, why = self._leases.node, "it has stopped responding during a pop or GETDEL"
         node.peers.detector.suspect(target, node.ports.clock.monotonic_ms(), why)
         return True
+
+
+def _is_del(request: MergingWrite) -> bool:
+    """True for an unconditional delete of the whole key."""
+    if type(request) is not ChangeElements or request.changes != DELETE:
+        return False
+    return request.context is None and not request.condition
+
+
+def _replaces_key(request: ChangeElements) -> bool:
+    """True for a DEL, and for a SET that the plain path has given an id and passed on."""
+    return request.changes == DELETE or request.forward_id != 0
 
 
 def _is_merging_write(one: WaitingRequest) -> TypeGuard[WaitingChanges]:

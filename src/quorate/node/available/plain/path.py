@@ -20,7 +20,7 @@ from quorate.dynamo.store.new_versions import PreparedPut
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import decode_record
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
-from quorate.node.available.combined_writes import CombinedWrites
+from quorate.node.available.combined_writes import PLAIN_DELETE, SET, SET_UNLESS_COLLECTION, CombinedWrites
 from quorate.node.available.plain.paged_puts import PagedPuts
 from quorate.node.available.plain.put import (
     ExtendedPut,
@@ -140,7 +140,7 @@ class PlainPath(Path[PlainPut]):
         request = put.request
         if request.place is not None:
             self._forward_in_run(put, request, request.place)
-        elif not self._combined.delays(put):
+        elif not (_is_overwrite(request) and self._combined.delays(put, _overwrite_of(request))):
             super()._forward_put(put)
 
     def _forward_in_run(self, put: PlainPut, request: PutRequest, place: RunPlace) -> None:
@@ -307,6 +307,17 @@ def _has_incomplete_context(request: PutRequest) -> bool:
     """
     context = request.context
     return context is not None and (request.spares_collection or bool(context.marks) or repeats.needs_version(context))
+
+
+def _is_overwrite(request: PutRequest) -> bool:
+    """True if the put replaces whatever its key holds, at a time that its coordinator chooses."""
+    return request.context is None and not request.condition and not request.shared_time
+
+
+def _overwrite_of(request: PutRequest) -> int:
+    if request.delete:
+        return PLAIN_DELETE
+    return SET_UNLESS_COLLECTION if request.spares_collection else SET
 
 
 def _is_set_or_del(request: PutRequest) -> bool:

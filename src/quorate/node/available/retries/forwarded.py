@@ -47,11 +47,9 @@ _REPEATS_MAX: Final = 5
 """On a busy key, a repeat may lose a race and end as unknown. The next one then finds that it was stored."""
 
 
-def may_repeat(request: DataWrite) -> bool:
-    """True for a put or delete of a whole key that has no id of its client."""
-    if request.operation or request.lock_token or request.origin_node is not None:
-        return False
-    return type(request) is PutRequest or request.changes == DELETE or request.forward_id != 0
+def may_repeat(request: WriteEnvelope) -> bool:
+    """True if a write that replaces or deletes its whole key may be repeated, because it has no id of its client."""
+    return not (request.operation or request.lock_token) and request.origin_node is None
 
 
 def with_id[W: WriteEnvelope](node: NodeContext, request: W) -> W:

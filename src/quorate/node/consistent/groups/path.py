@@ -39,8 +39,9 @@ from quorate.node.consistent.lock_table import LockTable
 from quorate.values.consensus.completions import ForwardedWrites
 from quorate.values.elements.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.request_parts import changes_of, is_ordinary
+from quorate.values.request_parts import changes_of, is_ordinary, step_of
 from quorate.values.requests import ExpiryByConsensus, WriteRequest
+from quorate.values.transactions.protocol import is_repeatable, may_wait
 
 _LEADER_BUSY_FAILURE: Final = Failure("overloaded", "the leader of the key's replicas is busy; try again")
 
@@ -200,7 +201,10 @@ class GroupPath(Path[Put[WriteRequest]]):
         if is_relayed and delivery is not None and delivery.attempt and challenge.on_repeated():
             self._take_lead_or_fail_put(challenge, put)
             return
-        policy = WriteRepeatPolicy(self.view, challenge, put, may_lead, is_relayed)
+        step = step_of(put.request)
+        policy = WriteRepeatPolicy(
+            self.view, challenge, put, may_lead, is_relayed, may_resend=is_repeatable(step), may_wait=may_wait(step)
+        )
         forward = ForwardOperation(self.parts, put, targets, policy)
         forward.start(partial(self._take_lead_or_fail_put, challenge), self.restart_put)
 

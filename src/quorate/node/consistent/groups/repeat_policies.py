@@ -17,9 +17,7 @@ from quorate.dynamo.ring.view import ClusterView, Placement
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
 from quorate.node.consistent.groups.service import Groups
-from quorate.values.request_parts import step_of
-from quorate.values.requests import WriteEnvelope, WriteRequest
-from quorate.values.transactions.protocol import is_repeatable, may_wait
+from quorate.values.requests import WriteEnvelope
 
 _ATTEMPTS_PER_FORWARD: Final = 16
 """A node that relays a write numbers its own attempts. The sender's next attempt must have a higher number than all of
@@ -99,17 +97,18 @@ class WriteRepeatPolicy(RepeatById):
         self,
         view: ClusterView,
         challenge: LeaderChallenge,
-        put: Put[WriteRequest],
+        put: Put[WriteEnvelope],
         may_lead: bool,
         is_relayed: bool,
+        *,
+        may_resend: bool,
+        may_wait: bool,
     ) -> None:
+        """`may_resend` is True if the write is safe to resend once it has a number, and `may_wait` if a healthy leader
+        may delay its answer."""
         super().__init__(put)
-        request = put.request
         self._view, self._challenge, self._placement, self._may_lead = view, challenge, put.placement, may_lead
-        step = step_of(request)
-        # Never resend a transaction's commit. Another transaction could block the second attempt, which would then not
-        # learn that the first had succeeded.
-        self._is_numbered = request.delivery is not None and is_repeatable(step) and not is_relayed
+        self._is_numbered = put.request.delivery is not None and may_resend and not is_relayed
         self._attempt_step = 1 if is_relayed else _ATTEMPTS_PER_FORWARD
         self._leads_for_sender = may_lead and is_relayed
         """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
@@ -117,7 +116,7 @@ class WriteRepeatPolicy(RepeatById):
         self.may_take_over = may_lead and self.is_repeatable
         # A lock request may wait at the leader. That wait must not mark the leader as slow, or the
         # request to unlock would be sent to another replica.
-        self.target_may_wait = may_wait(step)
+        self.target_may_wait = may_wait
         self.has_sole_target = not self.target_may_wait
 
     def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
