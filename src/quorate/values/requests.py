@@ -125,7 +125,11 @@ class PutRequest(WriteEnvelope, frozen=True):
 
 
 class ChangeElements(WriteEnvelope, frozen=True):
-    """Changes a counter or collection. `context`, `condition` and `publication` are as in a `PutRequest`."""
+    """Changes a counter or collection. `context`, `condition` and `publication` are as in a `PutRequest`.
+
+    A change may also take or release a lock (`node.available.leases.move_locks`). It has no kind of its own, because
+    it may join the key's queue as a write that changes nothing, to wait for earlier writes and read the replicas.
+    """
 
     changes: Changes
     """At least one change (`values.elements.changes`)."""
