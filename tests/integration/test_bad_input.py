@@ -98,7 +98,7 @@ def test_a_node_refuses_to_start_on_the_address_of_another_machine(tmp_path: Pat
     peers = f"127.0.0.1:{free_base_port()}"
     text = run_refused_start(
         *("--data", str(tmp_path), "--client-listen", "192.0.2.1:7401", "--peer-listen", peers),
-        *("--password", "open sesame", "--new-cluster"),
+        *("--password", "open sesame", "--allow-clear-text", "--new-cluster"),
     )
     assert "this machine does not have that address" in text
 

@@ -37,7 +37,8 @@ class TracedCalls:
         self.indexed_fields = calls.indexed_fields
         self.level = calls.level
         self.index_checks = calls.index_checks
-        self.start, self.close, self.sleep, self.apart = calls.start, calls.close, calls.sleep, calls.apart
+        self.start, self.close, self.sleep = calls.start, calls.close, calls.sleep
+        self.with_own_connections = calls.with_own_connections
 
     def __str__(self) -> str:
         return str(self._calls)

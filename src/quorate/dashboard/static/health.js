@@ -290,7 +290,11 @@ function ofCluster(cluster, transfers) {
       "Run `quorate backup`, or check the job that runs it.",
     );
   for (const { text, finish_command: finish, abort_command: abort } of cluster.restores ?? [])
-    add("error", `${text}.`, `If its command has stopped, finish it with \`${finish}\`, or abort it with \`${abort}\`.`);
+    add(
+      "error",
+      `${text}.`,
+      `If its command has stopped, finish it with \`${finish}\`, or abort it with \`${abort}\`.`,
+    );
   if (cluster.secret_rotating)
     add("info", "The old cluster secret is still valid.", "To finish its change, run `quorate secret rotate`.");
   if (reports.every((report) => report.feature_level_max > cluster.feature_level))
