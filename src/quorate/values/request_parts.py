@@ -35,9 +35,9 @@ def is_transactional(request: object) -> TypeIs[TransactionRequest]:
 
 def is_ordinary(request: WriteEnvelope) -> bool:
     """True unless `request` is a part of the commit protocol, or runs programs."""
-    if not is_transactional(request):
-        return True
-    return type(request) is TransactionWrite and type(request.step) is LockedWrite
+    if type(request) is TransactionWrite:
+        return type(request.step) is LockedWrite
+    return type(request) is not TransactionStep and type(request) is not RunPrograms
 
 
 def uses_hold(request: object) -> TypeIs[FetchAndHold | CommitHeld]:

@@ -61,7 +61,7 @@ def client_context(record: Record, key_hash: int) -> Context:
     only = siblings[0]
     shown, operation = None if len(clock) == 1 else (only.actor,), only.operation
     ended = only.ended and without_loser_flag(only).ended
-    expiry_ms = -1 if only.kind == TOMBSTONE else own_expiry_ms(only.kind, only.expiry_ms)
+    expiry_ms = only.expiry_ms if only.kind != TOMBSTONE and has_own_expiry(only.kind) else -1
     return Context(clock, only.time, key_hash, ended, (), shown, (operation,) if operation else (), 0, (), expiry_ms)
 
 

@@ -84,7 +84,8 @@ class PlainPath(Path[PlainPut]):
             return
         # 2. Choose the replicas, and fallbacks for those that cannot be reached.
         plan = self.quorum.plan(put.bucket, placement, put.w, put.bucket.is_strict(placement) or request.strict)
-        if not isinstance(plan, PutPlan) or self._breaks_run(put, request, plan):
+        may_be_in_run = request.place is not None or put.first_round is not None
+        if not isinstance(plan, PutPlan) or (may_be_in_run and self._breaks_run(put, request, plan)):
             put.reply(OUT_OF_ORDER if isinstance(plan, PutPlan) else plan)
             return
         try:
@@ -184,7 +185,7 @@ class PlainPath(Path[PlainPut]):
         """True if `put`, or its second round, could take effect out of the order of its run (`put_runs`)."""
         place = request.place
         if place is None:
-            return put.first_round is not None and self._runs.is_replaced(put)
+            return self._runs.is_replaced(put)
         return place.index > 0 and not self._runs.is_next(put, place, plan)
 
     def _continue_put(self, put: PlainPut, failure: Failure | None) -> None:
