@@ -195,6 +195,9 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     """Unset if there are none."""
     restores: Annotated[dict[Count, Restore], Meta(max_length=RESTORES_MAX)] | UnsetType = UNSET
     """The unfinished restores, by the ring version that started them. Unset if there are none. Since level 17."""
+    continuing: Annotated[list[Count], Meta(max_length=ENTRIES_MAX + 1)] | UnsetType = UNSET
+    """The epochs that a restore has filled in place of an empty epoch 0. Contexts of epoch 0 stay valid there, because
+    they can only be from the backup's cluster. Unset if there are none. Since level 17."""
 
     @property
     def complete_after(self) -> int:
@@ -289,11 +292,16 @@ class BucketEpochs(msgspec.Struct, frozen=True):
 
     def filled(self, staged: Mapping[bytes, int], version: int) -> BucketEpochs:
         """Make the staged epochs of empty buckets live. Unlike `swapped_in`, this keeps their previous epochs."""
+        staged = self._check_staged(staged)
         entries = self.buckets | {
             name: replace(self.entry(name), live=number, staged=None, changed=version, rolled_back=0)
-            for name, number in self._check_staged(staged).items()
+            for name, number in staged.items()
         }
-        return self._with_entries(entries.pop(ALL_BUCKETS, self.shared), entries, version)
+        table = self._with_entries(entries.pop(ALL_BUCKETS, self.shared), entries, version)
+        continuing = {*(self.continuing or ()), *staged.values()}
+        continuing -= {number for name, number in staged.items() if self.entry(name).live}
+        continuing &= {entry.live for entry in (table.shared, *table.buckets.values())}
+        return replace(table, continuing=sorted(continuing) or UNSET)
 
     def swapped_in(self, staged: Mapping[bytes, int], version: int) -> BucketEpochs:
         """Make the staged epochs with these ids live. In each bucket, the live epoch becomes the previous one."""

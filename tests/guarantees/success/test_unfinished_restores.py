@@ -8,10 +8,12 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_17
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name
+from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.interface.calls.call import AdminCall
 from quorate.interface.calls.reports import ShowStatus
 from quorate.interface.calls.restores import (
     AbortRestore,
+    BeginRestore,
     FinishRestore,
     MergeRecords,
     StageRecords,
@@ -165,6 +167,25 @@ def test_a_flush_before_the_restore_can_still_be_undone(end):
     ask(cluster, end(number))
     assert cluster.call(2, "GET b:k") == (b"100" if end is FinishRestore else None)
     assert cluster.call(2, "KV.SWAP ROLLBACK b; GET b:k") == b"flushed"
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
+@pytest.mark.parametrize("was_flushed", [False, True])
+def test_a_context_from_the_backups_cluster_replaces_its_value_unless_the_bucket_had_other_keys(bucket, was_flushed):
+    source = RedisCluster(size=1)
+    context = source.call(1, "KV.PUT b:k old")
+    cluster = MembershipCluster()
+    if was_flushed:
+        call(cluster, "SET", "b:k", "other")
+        assert not isinstance(call(cluster, "KV.DROP", "b"), Exception)
+    number = start(cluster, bucket).id
+    records = [(canonical_name(name, key), body) for name, key, body in records_of(source)]
+    ask(cluster, BeginRestore(EPOCH_MASK // 2))
+    ask(cluster, StageRecords(ask(cluster, StageRestore(number)).staged, records))
+    ask(cluster, FinishRestore(number))
+    call(cluster, "KV.PUT", "b:k", "new", "CTX", context)
+    assert len(call(cluster, "KV.GET", "b:k")[1]) == 1 + was_flushed
 
 
 def test_a_merge_into_a_serving_bucket_allows_no_export_and_ends_with_its_abort():

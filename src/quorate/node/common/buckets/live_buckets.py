@@ -20,7 +20,15 @@ from msgspec.structs import replace
 
 from quorate.base.admission.limit import CLIENT, Limit
 from quorate.base.failure import Code, Failure
-from quorate.base.keyspace import bucket_name, bucket_of_storage_key, is_same_key, key_hash, storage_key
+from quorate.base.keyspace import (
+    bucket_epoch_of,
+    bucket_name,
+    bucket_of_storage_key,
+    is_same_bucket_epoch,
+    is_same_key,
+    key_hash,
+    storage_key,
+)
 from quorate.dynamo.requests import GetRequest
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -183,4 +191,7 @@ class LiveBuckets(Component):
         own = key_hash(storage_key(0, request.bucket, request.key))
         if seen.key_hash == own or not is_same_key(seen.key_hash, own):
             return request
+        continuing = self._view.bucket_epochs.continuing or ()
+        if is_same_bucket_epoch(seen.key_hash, 0) and bucket_epoch_of(request.bucket) in continuing:
+            return replace(request, context=replace(seen, key_hash=own))
         return replace(request, context=Context(NO_VERSION if condition_of(request) == IF_UNCHANGED else {}, 0, own))
