@@ -54,6 +54,16 @@ COUNT_CLOCK_RATE = 0.000001
 """The speed of the nodes' clocks while instructions are counted, relative to real time. While the nodes start, their
 clocks run at `START_CLOCK_RATE`."""
 WAIT_S = 300
+NODE_PROGRAM = """
+import threading
+from quorate.cli.main import main
+
+wait = threading.Event.wait
+threading.Event.wait = lambda event, timeout=None: wait(event)
+main()
+"""
+"""Runs a node whose threads wait without a timeout. Python uses `sem_clockwait`, whose deadline libfaketime does not
+convert, so under a slow clock such a wait would end immediately, and its thread would never be idle."""
 
 Case = Callable[[int, Any], tuple[Any, ...]]
 """Builds a request from a key's number and that key's last reply. In `CASES`, upper-case names are Redis commands."""
@@ -158,7 +168,7 @@ def measure(python: str, folder: Path, cases: list[str], rounds: int) -> dict[st
     counts = {}
     with ExitStack() as stack:
         nodes = [
-            stack.enter_context(running_process(start_command_in_callgrind(quorate, folder, name), folder))
+            stack.enter_context(running_process(start_command_in_callgrind(python, folder, name), folder))
             for name in NODES
         ]
         for node in nodes:
@@ -206,9 +216,10 @@ def set_clocks(folder: Path, rate: float) -> None:
     (folder / "clock.new").replace(folder / "clock")
 
 
-def start_command_in_callgrind(quorate: list[str], folder: Path, name: str) -> list[str]:
+def start_command_in_callgrind(python: str, folder: Path, name: str) -> list[str]:
     options = [f"--name={name}", f"--data={folder / 'data' / name}", f"--cluster={folder / 'data/cluster.json'}"]
-    return [*slow_clock_prefix(folder), *callgrind_prefix(folder, name), *quorate, "start", *options, "--attached"]
+    node = [python, "-c", NODE_PROGRAM, "start", *options, "--attached"]
+    return [*slow_clock_prefix(folder), *callgrind_prefix(folder, name), *node]
 
 
 def slow_clock_prefix(folder: Path) -> list[str]:
