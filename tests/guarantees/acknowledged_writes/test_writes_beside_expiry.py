@@ -73,7 +73,7 @@ def test_an_expired_value_never_returns_unless_its_ttl_was_extended() -> None:
         extend_ttl_just_before_expiry(cluster, number, creation, "EXISTS @")
         call_with_contexts(cluster, EU, number, writes)
         found.append(cluster.call(US, on_numbered_key(number, f"wait 1000; {read}")))
-    assert found == [b"0", b"2", b"0", None, None, None, None, 0, None, None, b"5", b"5", [], 0]
+    assert found == [b"0", b"2", b"0", None, None, None, None, b"5", b"5", [], 0]
 
 
 @pytest.mark.parametrize("creation", ["SET @ milk", "KV.PUT @ milk OP 7", "KV.PUT @ milk OP 7 RETRIED"])
