@@ -46,6 +46,7 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.expired_records import expires_at_ms, tombstone_if_expired
+from quorate.values.expiry.kept_expiry import may_have_own_ttl
 from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.values.pages.layout import roots_of
@@ -259,8 +260,10 @@ class ConsensusValue:
         if request.spares_collection and (failure := flattening_failure(self.record, now_ms)) is not None:
             return failure
         kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, now_ms)
-        if request.inherits_expiry and (own_ms := get_result(self.record, 0, now_ms).own_expiry_ms) >= 0:
-            kind, expiry_ms = kind_of(own_ms, True), own_ms
+        if request.inherits_expiry and may_have_own_ttl(self.record):
+            own_ms = get_result(self.record, 0, now_ms).own_expiry_ms
+            if own_ms >= 0:
+                kind, expiry_ms = kind_of(own_ms, True), own_ms
         self._replace_content(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
         return self._done_result()
 
