@@ -286,3 +286,26 @@ def test_a_write_whose_sender_stays_silent_is_dropped_and_leaves_its_key_to_othe
     assert second.call("HSET", "b:k", "g", "kept") == 1
     assert 500 <= cluster.world.now_ms - began_ms < 1_000
     assert second.call("HKEYS", "b:k") == [b"g"]
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("write", ["SET b:k old", "DEL b:k", "APPEND b:k old"])
+def test_a_deposed_leader_does_not_pass_on_a_write_whose_client_has_timed_out(write):
+    cluster, servers = start("none")
+    leader, origin, other = cluster.preference_list(b"k")[0]
+    first, second = ClusterClient(cluster, servers[origin - 1]), ClusterClient(cluster, servers[other - 1])
+    first.call("SET", "b:k", "first")
+    groups = cluster.nodes[leader].router.group_path.groups
+    groups.pause.version = cluster.nodes[leader].view.version
+    first.send(write)
+    cluster.world.run(70)
+    first.connection.eof_received()
+    cluster.holds = lambda sender, to, message: leader in (sender, to)
+    cluster.talking.remove(leader)
+    assert second.call("SET", "b:k", "kept") == b"OK"
+    groups.pause.version = -1
+    cluster.holds = no_messages
+    cluster.talking.add(leader)
+    cluster.release_held()
+    cluster.world.run(3_000)
+    assert second.call("GET", "b:k") == b"kept"

@@ -89,6 +89,9 @@ class Limit:
         limit.began_ms = self.began_ms
         limit.ends_ms = self.ends_ms
         limit.may_extend = self.may_extend and self.origin != PEER
+        limit.sender = self.sender
+        limit.forward_number = self.forward_number
+        limit._confirmed_ms = self._confirmed_ms
         return limit
 
     def left_ms(self) -> int:
