@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.ports import Clock
 from quorate.data.keys import Key
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.kinds import own_expiry_ms
@@ -45,12 +46,17 @@ def with_expiry(request: PutRequest, expiry_ms: int, now_ms: int) -> PutRequest:
     return replace(request, ttl_ms=NEVER) if expiry_ms == NEVER else expiring_at(request, expiry_ms, now_ms)
 
 
-def with_inherited_ttl(request: PutRequest, now_ms: int) -> PutRequest:
-    """Let a client's put with a context keep the TTL of the values that it replaces, unless it names a TTL."""
+def inherits_ttl(seen: Context | None, ttl_ms: int) -> bool:
+    """A client's put with a context keeps the TTL of the values that it replaces, unless it names a TTL."""
+    return seen is not None and bool(seen.clock) and ttl_ms == BUCKET
+
+
+def with_seen_expiry(request: PutRequest, clock: Clock) -> PutRequest:
+    """Give a put that inherits a TTL the expiry in its context, in case its coordinator lacks the values."""
     seen = request.context
-    if seen is None or not seen.clock or request.delete or request.ttl_ms != BUCKET:
+    if seen is None or seen.own_expiry_ms == BUCKET or not request.inherits_expiry:
         return request
-    return with_expiry(replace(request, inherits_expiry=True), seen.own_expiry_ms, now_ms)
+    return with_expiry(request, seen.own_expiry_ms, clock.wall_ms())
 
 
 def string_put(

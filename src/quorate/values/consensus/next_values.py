@@ -46,7 +46,6 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.expired_records import expires_at_ms, tombstone_if_expired
-from quorate.values.expiry.kept_expiry import may_have_own_ttl
 from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.values.pages.layout import roots_of
@@ -57,7 +56,7 @@ from quorate.values.plain.results import get_result
 from quorate.values.requests import DataWrite, Delivery, Inquiry, PutRequest, WriteRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
-from quorate.values.versions.contexts import context_of, with_expiry_of
+from quorate.values.versions.contexts import context_of, own_expiry_of, with_expiry_of
 from quorate.values.versions.retention import has_long_ended_list
 from quorate.values.versions.write_rules import WriteRules
 
@@ -260,10 +259,8 @@ class ConsensusValue:
         if request.spares_collection and (failure := flattening_failure(self.record, now_ms)) is not None:
             return failure
         kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, now_ms)
-        if request.inherits_expiry and may_have_own_ttl(self.record):
-            own_ms = get_result(self.record, 0, now_ms).own_expiry_ms
-            if own_ms >= 0:
-                kind, expiry_ms = kind_of(own_ms, True), own_ms
+        if request.inherits_expiry and (own_ms := _own_expiry_ms(self.record, now_ms)) >= 0:
+            kind, expiry_ms = kind_of(own_ms, True), own_ms
         self._replace_content(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
         return self._done_result()
 
@@ -361,6 +358,13 @@ class ConsensusValue:
         if record is not None and not record.elements:
             context = with_expiry_of(context, record.siblings)
         return PutResult(context, siblings, outcomes)  # type: ignore[arg-type]
+
+
+def _own_expiry_ms(record: Record | None, now_ms: int) -> int:
+    """The expiry that a client has set for a key that has not expired (0: never), or -1."""
+    if record is not None and not record.elements:
+        return own_expiry_of(record.siblings)
+    return get_result(record, 0, now_ms).own_expiry_ms
 
 
 def _holds_a_string(record: Record) -> bool:

@@ -23,7 +23,7 @@ from quorate.api.http.problems import Problem
 from quorate.base.byte_scans import is_object_or_array
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
-from quorate.data.ttls import BUCKET, with_inherited_ttl
+from quorate.data.ttls import BUCKET, inherits_ttl, with_seen_expiry
 from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed
@@ -88,9 +88,9 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
     names_version = not conditional or has_entity_tag(call)
 
     async def write(condition: int, context: Context | None) -> PutResult:
-        put = replace(request, condition=condition, context=context)
-        if context is not None and names_version:
-            put = with_inherited_ttl(put, call.server.clock.wall_ms())
+        inherits = names_version and not request.delete and inherits_ttl(context, request.ttl_ms)
+        put = replace(request, condition=condition, context=context, inherits_expiry=inherits)
+        put = with_seen_expiry(put, call.server.clock)
         if put.operation and "Quorate-Retry-Age" in call.options:
             put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
         return await call.perform(lambda session: (_put_typed if typed else typed_reads.put)(session, put))

@@ -48,7 +48,7 @@ from quorate.data.keys import CONDITIONS_NEED, Key, condition_for, condition_of_
 from quorate.data.run_command import run_command
 from quorate.data.session_settings import Options
 from quorate.data.tables.protection import context_of_kept_description
-from quorate.data.ttls import TTL_MS_MAX, expiring_at, uses_bucket_ttl, with_inherited_ttl
+from quorate.data.ttls import TTL_MS_MAX, expiring_at, inherits_ttl, uses_bucket_ttl, with_seen_expiry
 from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed, siblings_of
@@ -268,6 +268,7 @@ def _parse_write_request(
     condition, context = _parse_condition(connection, bucket, options)
     if b"W" in options:
         connection.state.own_writes().note_quorum(options[b"W"])
+    ttl_ms, has_exact_expiry = options.get(b"TTL", -1), b"PXAT" in options
     request = PutRequest(
         bucket,
         key,
@@ -275,17 +276,18 @@ def _parse_write_request(
         options.get(b"TYPE", ""),
         context,
         w=options.get(b"W", 0),
-        ttl_ms=options.get(b"TTL", -1),
+        ttl_ms=ttl_ms,
         operation=options.get(b"OP", 0),
         timeout_ms=connection.flow.time_left(limit),
         delete=delete,
         strict=b"STRICT" in options,
         condition=condition,
+        inherits_expiry=not (delete or has_exact_expiry) and inherits_ttl(context, ttl_ms),
     )
-    if b"PXAT" in options:
+    if has_exact_expiry:
         request = with_exact_expiry(request, options, connection.server.clock.wall_ms())
     elif context is not None:
-        request = with_inherited_ttl(request, connection.server.clock.wall_ms())
+        request = with_seen_expiry(request, connection.server.clock)
     return request if limit[2] is None else _mark_as_retry(connection, request, limit[0], limit[2])
 
 
