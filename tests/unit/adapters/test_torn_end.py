@@ -25,6 +25,7 @@ from quorate.base.errors import DamagedStore
 from quorate.base.ports import Space
 from tests.support.disks.damage import ram_folder
 from tests.support.disks.live_copies import copy_at_rest
+from tests.support.disks.shared_memory import needs_shared_memory
 
 PAGE_BYTES = 4096
 SYNCED, UNSYNCED = 40, 40
@@ -126,7 +127,9 @@ def test_a_lost_page_before_the_last_sync_is_damage(folder: Path) -> None:
     check_loss_is_reported(store)
 
 
-@pytest.mark.parametrize("state", ["no sync mark", "sync mark of another opening", "no reboot"])
+@pytest.mark.parametrize(
+    "state", ["no sync mark", "sync mark of another opening", pytest.param("no reboot", marks=needs_shared_memory)]
+)
 def test_a_lost_page_is_damage_unless_a_power_cut_explains_it(folder: Path, state: str) -> None:
     store, log, synced_bytes = store_at_power_cut(folder)
     zero(log, synced_bytes + PAGE_BYTES, synced_bytes + 2 * PAGE_BYTES)
