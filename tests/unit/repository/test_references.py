@@ -21,7 +21,7 @@ NOT_A_NAME = re.compile(r".*(_|\.(css|h|html|js|json|lua|md|toml|txt|xml|yaml))"
 """A prefix of names, or a file that is not Python."""
 FOREIGN_NAMES = {
     *("NODE_PATH", "__dict__", "master_for", "net.ipv4.ip_nonlocal_bind", "numFields", "numfields", "writeallfields"),
-    *("csv.Sniffer", "math.frexp", "track_and_verify_wals_in_manifest"),
+    *("csv.Sniffer", "math.frexp", "sem_clockwait", "track_and_verify_wals_in_manifest"),
     "ProcessPoolExecutor",
     *("_away", "_back", "backquotes", "cats", "f12", "of_NAME"),
     *("build/", "compiled/", "damaged/", "damaged/N/", "rebuilding/", "rocksdb/"),
