@@ -51,8 +51,9 @@ def effects_on(status: ClusterDocument, reached: list[str], quorums: list[Bucket
         members = [one for one in status.members if one.region == (deciding if quorum.consensus else region)]
         away = [one for one in members if one.name not in reached]
         # Replicas are on different hosts where there are enough, so the workers of one host count once.
-        failures = _count_hosts(away) if _count_hosts(members) >= quorum.n else len(away)
-        buckets.setdefault(_judge(quorum, len(members) - len(away), failures), []).append(quorum.buckets)
+        count = _count_hosts if _count_hosts(members) >= quorum.n else len
+        present = count([one for one in members if one.name in reached])
+        buckets.setdefault(_judge(quorum, present, count(away)), []).append(quorum.buckets)
     return [
         NetworkEffect(kind, text.format("all buckets" if len(buckets) == 1 else ", ".join(names)))
         for (kind, text), names in buckets.items()
@@ -63,16 +64,16 @@ def _count_hosts(members: Sequence[Member]) -> int:
     return len({one.host or one.name for one in members})
 
 
-def _judge(quorum: BucketQuorum, nodes: int, failures: int) -> _Verdict:
-    """`nodes` can take part in a request, and up to `failures` replicas of a key cannot."""
+def _judge(quorum: BucketQuorum, hosts: int, failures: int) -> _Verdict:
+    """`hosts` can take part in a request, and up to `failures` replicas of a key cannot."""
     n, r, w = quorum.n, quorum.r, quorum.w
     if quorum.consensus:
-        return _NO_MAJORITY if nodes < majority(n) else _SOME_FAIL if failures > n - majority(n) else _WORKS
-    if nodes < w:
-        return _BOTH_FAIL if nodes < r else _WRITES_FAIL
+        return _NO_MAJORITY if hosts < majority(n) else _SOME_FAIL if failures > n - majority(n) else _WORKS
+    if hosts < w:
+        return _BOTH_FAIL if hosts < r else _WRITES_FAIL
     if quorum.strict and failures > n - max(r, w):
         return _SOME_FAIL
-    if nodes < r:
+    if hosts < r:
         return _READS_FAIL
     if failures > n - r:
         return _READS_UNSURE

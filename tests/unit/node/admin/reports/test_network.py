@@ -76,6 +76,15 @@ def test_the_effect_on_a_bucket_follows_from_its_quorums(properties, away, expec
     assert [one["kind"] for one in effects if "carts" in one["text"] or len(effects) == 1] == [expected]
 
 
+@pytest.mark.parametrize("properties", [{}, {"r": 1}, {"conflicts": "none"}, {"r": 1, "w": 1}])
+def test_the_workers_of_a_lone_host_are_no_quorum(properties):
+    def effects(names, workers):
+        status = status_under(names, apart(*names[workers:]), buckets={"carts": BucketProperties(**properties)})
+        return status["network"]["sides"][0]["effects"]
+
+    assert effects([f"h{host}.{worker}" for host in (1, 2, 3) for worker in (1, 2)], 2) == effects(FIVE[:3], 1)
+
+
 def test_a_dead_host_with_many_workers_is_one_fault_and_one_line():
     names = [f"h{host}.{worker}" for host in (1, 2, 3) for worker in range(1, 17)]
     status = status_under(names, apart(*names[32:]))
