@@ -4,8 +4,9 @@ from typing import Protocol
 
 
 class Host(Protocol):
-    def unready_reason(self) -> str:
-        """The reason why clients should use another host; empty if this one is ready."""
+    def unready_reason(self, bucket: bytes | None = None) -> str:
+        """The reason why clients should use another host; empty if this one is ready. With a `bucket`, ask only whether
+        this host can serve that bucket."""
 
     async def scrape(self, with_usage: bool) -> tuple[str, bytes] | None:
         """Return the content type and text of all workers' metrics, or None if the supervisor does not answer.

@@ -259,9 +259,9 @@ class ClusterMember(Protocol):
         """Make sure that this node's ring is up to date. Replies with None once two things hold: its ring is at least
         as new as any that a majority had when the call began, and a majority has its ring."""
 
-    def unready_reason(self) -> str:
+    def unready_reason(self, bucket: bytes | None = None) -> str:
         """Return the reason why this node is not ready for clients, or an empty string if it is ready
-        (`node.admin.reports.readiness`)."""
+        (`node.admin.reports.readiness`). With a `bucket`, ask only whether it can serve that bucket."""
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         """Send a message to the front ends of all other nodes. Delivery is not guaranteed."""

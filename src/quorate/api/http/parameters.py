@@ -133,6 +133,7 @@ BUCKET = Parameter(
     {"type": "string", "minLength": 1, "maxLength": BUCKET_NAME_BYTES_MAX}, "carts",
 )  # fmt: skip
 BUCKET_IN_QUERY = replace(BUCKET, place="query", description="A bucket's name; without it, one that has the defaults.")
+PROBED_BUCKET = replace(BUCKET_IN_QUERY, description="Ask only whether the node can read and write this bucket.")
 KEY = Parameter(
     "key", "path",
     f"A key: any bytes, up to {KEY_BYTES_MAX}, percent-encoded; a slash in it is written %2F.",

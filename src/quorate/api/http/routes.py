@@ -195,7 +195,7 @@ HEALTH = (
     Route("GET", "/healthz", "healthz", "Is the process alive?", health.healthz, Need.NOTHING, (_HEALTH_ANSWER,),
           group="health", open=True),
     Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, Need.NOTHING, (_HEALTH_ANSWER, _UNAVAILABLE),
-          group="health", open=True),
+          (p.PROBED_BUCKET,), group="health", open=True),
 )  # fmt: skip
 """The routes of the health checks."""
 

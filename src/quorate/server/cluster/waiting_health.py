@@ -53,8 +53,11 @@ class _NoStore:
     """Takes the place of the node in the HTTP server, until the node exists."""
 
     def __init__(self, unready_reason: Callable[[], str]) -> None:
-        self.unready_reason = unready_reason
+        self._unready_reason = unready_reason
         self.pressure = _NoPressure()
+
+    def unready_reason(self, bucket: bytes | None = None) -> str:
+        return self._unready_reason()
 
     def count(self, event: str) -> None:
         """Ignore the event, because a waiting node has no metrics."""

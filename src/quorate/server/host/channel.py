@@ -21,6 +21,8 @@ class Heartbeat(msgspec.Struct, frozen=True, tag=True):
     has_left: bool = False
     """True if the worker is no longer a member, and only hands over its last data."""
     has_hung_disk: bool = False
+    is_last_resort: bool = False
+    """True if the worker is unready only because it is cut off or catching up, so that it may serve some buckets."""
 
 
 class Stopping(msgspec.Struct, frozen=True, tag=True):
@@ -34,12 +36,14 @@ class LateClient(msgspec.Struct, frozen=True, tag=True):
 
 
 class HostHealth(msgspec.Struct, frozen=True, tag=True):
-    """The supervisor sends this to all workers when it changes. Both reasons are empty on a healthy host."""
+    """The supervisor sends this to all workers when it changes. All reasons are empty on a healthy host."""
 
     unready: str = ""
     """Why the host is not ready: it is still starting, has no ready worker, or its disk hangs."""
     degraded: str = ""
     """Describes the workers that keep failing, while the others serve."""
+    unusable: str = ""
+    """Why the host should get no clients even as a last resort, whatever a single worker could serve."""
 
 
 class ScrapeAsk(msgspec.Struct, frozen=True, tag=True):

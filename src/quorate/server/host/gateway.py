@@ -29,7 +29,7 @@ from quorate.server.addresses import admin_address
 from quorate.server.cluster.waiting_health import CONNECTIONS_MAX, health_server
 from quorate.server.host.channel import Channel, Heartbeat, HostHealth, LateClient, Notice
 from quorate.server.host.client_queue import limit_clients, put_client, take_clients
-from quorate.server.host.health import WorkerHealth, judge_host
+from quorate.server.host.health import WorkerHealth, choose_receivers, judge_host
 from quorate.server.host.ledger import HostLedger
 from quorate.server.host.shared_port import SharedPort
 from quorate.server.network.admin_ports import for_admin_port
@@ -175,12 +175,12 @@ class Gateway:
     def _update(self) -> None:
         """Adapt the routing, the ports and the host's health to the state of the workers."""
         serving = [worker for worker in self.workers.values() if worker.is_serving]
-        best = [one for one in serving if one.is_ready] or [one for one in serving if one.is_responsive] or serving
+        best = choose_receivers(serving)
         self._receivers = [] if self._is_stopping else [self._links[worker.name] for worker in best]
         health = HostHealth("this host is stopping") if self._is_stopping else judge_host(list(self.workers.values()))
         self._open_ports(is_ready=not health.unready)
         faults = [port.fault for name, port in self._ports.items() if port.fault and not name.is_admin]
-        health = HostHealth(faults[0]) if faults else health
+        health = HostHealth(faults[0], unusable=faults[0]) if faults else health
         if health != self._health:
             self._health = health
             for worker in serving:

@@ -7,7 +7,7 @@ single crash: a load balancer would otherwise disconnect the clients of all othe
 makes it unready: the others share that disk, and notice nothing while they are idle.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from quorate.base import limits
@@ -79,6 +79,10 @@ class WorkerHealth:
         return not self.unready_reason()
 
     @property
+    def is_last_resort(self) -> bool:
+        return self.is_responsive and self.heartbeat is not None and self.heartbeat.is_last_resort
+
+    @property
     def is_hung(self) -> bool:
         return self._silent_s >= (limits.WORKER_HUNG_S if self.is_serving else limits.WORKER_STALLED_S)
 
@@ -117,11 +121,22 @@ def judge_host(workers: Sequence[WorkerHealth]) -> HostHealth:
     awaited = [worker for worker in needed if not worker.was_ready and not worker.keeps_exiting]
     if not any(worker.is_ready for worker in workers):
         awaited = list(workers)
-    unready = "" if workers else "this host has no workers"
+    stuck = next((worker for worker in needed if worker.has_hung_disk), None)
+    unusable = "" if stuck is None else f"{stuck.name}: {stuck.unready_reason()}"
+    unready = unusable if workers else "this host has no workers"
     if awaited:
         first = awaited[0]
         cause = first.fault() or f"{first.name}: {first.unready_reason()}"
         unready = f"waiting for {len(awaited)} of {len(workers)} workers. {cause}"
-    elif stuck := next((worker for worker in needed if worker.has_hung_disk), None):
-        unready = f"{stuck.name}: {stuck.unready_reason()}"
-    return HostHealth(unready, "; ".join(fault for worker in needed if (fault := worker.fault())))
+    return HostHealth(unready, "; ".join(fault for worker in needed if (fault := worker.fault())), unusable)
+
+
+def choose_receivers(workers: Iterable[WorkerHealth]) -> list[WorkerHealth]:
+    """Return the workers that should get new connections: the healthiest of those that serve."""
+    serving = [worker for worker in workers if worker.is_serving]
+    return (
+        [worker for worker in serving if worker.is_ready]
+        or [worker for worker in serving if worker.is_last_resort]
+        or [worker for worker in serving if worker.is_responsive]
+        or serving
+    )

@@ -78,7 +78,9 @@ class WorkerLink:
         connection.host = self
         return connection
 
-    def unready_reason(self) -> str:
+    def unready_reason(self, bucket: bytes | None = None) -> str:
+        if bucket is not None:
+            return self._health.unusable or self._node.unready_reason(bucket)
         if self._health.degraded and not self._health.unready and not are_other_hosts_degraded(self._node):
             return self._health.degraded
         return self._health.unready
@@ -97,10 +99,14 @@ class WorkerLink:
 
     def _send_heartbeat(self) -> float:
         node = self._node
-        has_hung_disk = bool(node.disk_health.hang())
-        self._channel.send(
-            Heartbeat(node.unready_reason(), has_left=not node.view.is_member, has_hung_disk=has_hung_disk)
+        lacking = node.unready_reason()
+        heartbeat = Heartbeat(
+            lacking,
+            has_left=not node.view.is_member,
+            has_hung_disk=bool(node.disk_health.hang()),
+            is_last_resort=bool(lacking) and not node.admin.readiness.fault(),
         )
+        self._channel.send(heartbeat)
         return _HEARTBEAT_MS
 
     def _on_notice(self, notice: Notice) -> None:

@@ -282,7 +282,11 @@ def test_a_fenced_or_stopping_node_reports_that_it_is_alive_but_not_ready() -> N
         fenced = await http.get("/readyz")
         assert (fenced.status, fenced.headers["Retry-After"]) == (503, "1")
         http.store.data.down.clear()
+        http.store.unready_reason = lambda bucket: "" if bucket == b"my carts" else "too few replicas"
+        statuses = {"": 503, "?bucket=my+carts": 200, "?bucket=stock": 503, "?bucket=": 400, "?bucket=a:b": 400}
+        assert {query: (await http.get(f"/readyz{query}")).status for query in statuses} == statuses
         http.server.closing = True
+        assert (await http.get("/readyz?bucket=my+carts")).status == 503
         assert (await http.get("/readyz")).status == 503
 
     run(story)

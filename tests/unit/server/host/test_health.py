@@ -6,7 +6,7 @@ import pytest
 
 from quorate.base import limits
 from quorate.server.host.channel import Heartbeat, HostHealth
-from quorate.server.host.health import WorkerHealth, judge_host
+from quorate.server.host.health import WorkerHealth, choose_receivers, judge_host
 from quorate.server.host.worker_link import are_other_hosts_degraded
 
 READY = Heartbeat()
@@ -67,9 +67,16 @@ def test_only_a_member_that_stays_unready_degrades_its_host():
 def test_one_workers_hung_disk_makes_its_host_unready_until_it_recovers():
     busy = run(ready("h.2"), 1, Heartbeat("the disk hangs", has_hung_disk=True))
     workers = [ready("h.1"), busy]
-    assert "disk" in judge_host(workers).unready
+    assert "disk" in judge_host(workers).unready and "disk" in judge_host(workers).unusable
     run(busy, 1, READY)
     assert judge_host(workers) == HEALTHY
+
+
+def test_a_host_that_is_cut_off_stays_usable_and_gives_its_clients_to_the_workers_that_can_serve():
+    cut_off = run(ready("h.1"), 100, Heartbeat("too few replicas", is_last_resort=True))
+    workers = [cut_off, run(ready("h.2"), 1, Heartbeat("this node is stopping"))]
+    assert judge_host(workers).unready and not judge_host(workers).unusable
+    assert choose_receivers(workers) == [cut_off]
 
 
 def test_a_recovered_worker_is_healthy_and_may_briefly_be_unready_again():

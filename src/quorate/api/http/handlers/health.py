@@ -2,7 +2,7 @@
 
 /healthz and /readyz need no password and accept any host name, because health probes are not configured with either.
 Liveness shows only that the event loop runs: a node in read-only mode is alive, since a restart would not repair its
-disk. Readiness shows whether clients should use this node.
+disk. Readiness shows whether clients should use this node or, with `?bucket=`, whether it can serve that bucket.
 
 At a host's shared address, readiness and metrics cover all its workers.
 """
@@ -29,7 +29,8 @@ async def healthz(call: Call) -> web.StreamResponse:
 
 
 async def readyz(call: Call) -> web.StreamResponse:
-    lacking = "this node is stopping" if call.server.closing else (call.connection.host or call.store).unready_reason()
+    probed = call.connection.host or call.store
+    lacking = "this node is stopping" if call.server.closing else probed.unready_reason(call.options.get("bucket"))
     if lacking:
         # Return the problem instead of raising it, which would log every probe.
         return problem_response(Problem("unavailable", lacking, {"Retry-After": "1"}), call.request_id)

@@ -7,6 +7,9 @@ other hosts are up to date.
 A full disk does not make a node unready: such a node serves reads and forwards writes, and a cluster's disks fill up
 together. Suspected peers do not make it unready either, because under overload every node suspects some peers from time
 to time.
+
+A probe for one bucket asks for less: only that this node can serve that bucket's reads and writes. A load balancer uses
+it as a last resort, when no node is ready.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,6 +33,7 @@ STARTUP_WAIT_MS: Final = 40_000.0
 """How long a starting node waits for two things: its right to vote in its replica groups, and connections to members
 that have DNS names. Kubernetes caches those names for 30 s."""
 _CHECK_INTERVAL_MS: Final = 500.0
+_AWAITS_VOTES: Final = "this node may have lost `conflicts=none` writes, and is waiting for the other replicas"
 
 
 class Readiness(Component):
@@ -67,6 +71,22 @@ class Readiness(Component):
 
     def unready_reason(self) -> str:
         """The reason why clients should use another node; empty if this one is ready."""
+        return self.fault() or (self._cut_off_text() if self._is_cut_off() else self._catching_up_reason())
+
+    def unready_reason_for(self, name: bytes) -> str:
+        """The reason why this node cannot serve the reads and writes of the bucket `name`; empty if it can."""
+        if fault := self.fault():
+            return fault
+        bucket = self._view.bucket(name)
+        placements = self._view.partitions_by_placement(bucket.scheme)
+        quorum = max(bucket.r, bucket.w)
+        if self._peers.disconnected and not any(self._reaches_quorum(bucket, one, quorum) for one in placements):
+            return self._cut_off_text()
+        waited_ms = self._ports.clock.monotonic_ms() - self._began_ms
+        return _AWAITS_VOTES if bucket.uses_consensus and self._awaits_votes(waited_ms) else ""
+
+    def fault(self) -> str:
+        """The reason why this node can serve no bucket, whichever peers it reaches; empty if there is none."""
         if self.is_stopping:
             return "this node is stopping"
         if self._read_only_mode.broken:
@@ -79,17 +99,19 @@ class Readiness(Component):
             return "this node has left the cluster"
         if self._view.level < FEATURE_LEVEL_MIN:
             return "the migration from an earlier release needs a majority of the members. Start them with this version"
-        if self._is_cut_off():
-            return (
-                f"too few replicas can be reached. Not connected: {self._format_member_names(self._peers.disconnected)}"
-            )
+        return ""
+
+    def _cut_off_text(self) -> str:
+        return f"too few replicas can be reached. Not connected: {self._format_member_names(self._peers.disconnected)}"
+
+    def _catching_up_reason(self) -> str:
         waited_ms = self._ports.clock.monotonic_ms() - self._began_ms
         if self._awaited_members and waited_ms < self._wait_ms():
             awaited = self._format_member_names(self._awaited_members)
             return f"this node has just connected, and is waiting briefly for {awaited}, which may have writes for it"
         missed = self._missed_writes_reason() if self._others_can_take_over() else ""
         if not missed and self._awaits_votes(waited_ms):
-            return "this node may have lost `conflicts=none` writes, and is waiting for the other replicas"
+            return _AWAITS_VOTES
         self._was_ready = self._was_ready or not missed
         return missed
 
@@ -141,22 +163,23 @@ class Readiness(Component):
         cut_off = False
         for placement in bucket.placements:
             if placement.coordinates or bucket.properties.placement:
-                if self._reaches_quorum(bucket, placement):
+                if self._reaches_quorum(bucket, placement, bucket.r):
                     return False
                 cut_off = True
         return cut_off
 
-    def _reaches_quorum(self, bucket: BucketView, placement: Placement) -> bool:
-        """True if r replicas are connected, or r hosts with replicas or fallbacks. In an always-writable bucket, those
-        accept every write. Each zone has only one replica of a key, so a zone that is cut off depends on them."""
+    def _reaches_quorum(self, bucket: BucketView, placement: Placement, quorum: int) -> bool:
+        """True if `quorum` replicas are connected, or as many hosts with replicas or fallbacks. In an always-writable
+        bucket, those accept every write. Each zone has only one replica of a key, so a zone that is cut off depends on
+        them."""
         connected, hosts = self._peers.connected, self._view.hosts
         reached = list(filter(connected, placement.read_replicas))
-        if len(reached) >= bucket.r:
+        if len(reached) >= quorum:
             return True
         if bucket.uses_consensus or bucket.is_strict(placement):
             return False
         reached += filter(connected, placement.fallbacks)
-        return len({hosts.get(member) for member in reached}) >= bucket.r
+        return len({hosts.get(member) for member in reached}) >= quorum
 
     def _others_can_take_over(self) -> bool:
         """True if enough other hosts can take over this node's clients: at least half are connected and, according to

@@ -18,6 +18,7 @@ from tests.support.clusters.bootstrap_cluster import (
 )
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.scenarios.planted_bugs import caught
+from tests.support.scenarios.steps import configure_bucket
 from tests.unit.node.consistent.groups.group_cluster import group_cluster, read_both_keys
 
 
@@ -94,6 +95,26 @@ def test_a_node_that_is_cut_off_is_not_ready() -> None:
     cluster.heal()
     settle(cluster)
     assert ready_nodes(cluster) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("names", [("a", "b", "c"), ("a.1", "b.1", "c.1", "a.2", "b.2", "c.2")])
+@pytest.mark.parametrize(
+    ("settings", "serves"),
+    [({"r": "1", "w": "1"}, True), ({"r": "1"}, False), ({"ttl": "60"}, False), ({"conflicts": "none"}, False)],
+)
+def test_a_lone_host_is_ready_for_exactly_the_buckets_that_it_serves(names, settings, serves):
+    cluster = SmallCluster(size=len(names), names=names)
+    configure_bucket(cluster, **settings)
+    settle(cluster)
+    node = cluster.nodes[1]
+    assert not node.unready_reason(b"b")
+    cluster.isolate(*range(1, len(names), 3))
+    settle(cluster)
+    assert isinstance(cluster.put(1, b"k", b"v"), PutResult) == serves
+    assert (not node.unready_reason(b"b")) == serves
+    assert node.unready_reason() and node.unready_reason(b"other")
+    node.read_only_mode.enter(Cause.DISK_FAILED, "no such device")
+    assert "read-only" in node.unready_reason(b"b")
 
 
 def test_all_nodes_stay_ready_when_the_cluster_splits_into_two_halves() -> None:
