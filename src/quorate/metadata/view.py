@@ -258,6 +258,7 @@ class NodeView(ClusterView):
 def _begin_conversion(view: BucketView, quorum: Quorum) -> None:
     """Require a majority of the replicas for each write, and stop counting fallbacks."""
     view.converting = True
+    view.accepts_alone = False
     view.w_of_sides = (max(quorum.before.w, majority(quorum.before.n)), max(quorum.w, majority(quorum.n)))
     view.w = max(view.w_of_sides)
 

@@ -16,7 +16,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.byte_sizes import SIZE_BYTES_MAX, parse_size
 from quorate.base.errors import CallerError
-from quorate.base.feature_level import FIRST_LEVEL
+from quorate.base.feature_level import FIRST_LEVEL, LEVEL_0_18
 from quorate.base.limits import GRACE_MAX_S, GRACE_MIN_S, MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
 from quorate.base.plain_text import quote_operands
 from quorate.dynamo.ring.pins import NAMED_PINS, Pins
@@ -25,6 +25,7 @@ Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["fsync", "os"]
 PlacementMode = Literal["spread", "together"]
 WhenFull = Literal["refuse", "evict"]
+WhenAlone = Literal["refuse", "accept"]
 RestoreGroup = Literal["behaviour", "quorum", "regions", "placement", "space", "dynamodb"]
 """A restore sends one request for each group, in this order, because the target cluster may refuse some."""
 
@@ -269,6 +270,17 @@ _DECLARED: Final = (
         default="`false`",
         restore_group="dynamodb",
     ),
+    Property(
+        "when_alone",
+        "choice",
+        label="When alone",
+        help="With `accept`, a host that reaches no other [still serves reads and writes]"
+        "(../operate/quorums.md#serve-from-the-last-host).",
+        default="`refuse`",
+        restore_group="behaviour",
+        choices=get_args(WhenAlone),
+        level=LEVEL_0_18,
+    ),
 )
 PROPERTIES: Final = {one.name: one for one in _DECLARED}
 
@@ -317,6 +329,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The seconds for which a flush or deletion keeps the keys for a rollback. Unset means 0."""
     echo_aws: bool | UnsetType = UNSET
     """True if a DynamoDB table may report encryption and point-in-time recovery, although it has neither."""
+    when_alone: WhenAlone | UnsetType = UNSET
+    """With `accept`, a host that reaches no other serves requests from its own copy. Unset means `refuse`."""
 
     @property
     def pin(self) -> int | None:
@@ -336,6 +350,11 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise CallerError(
                     f"{name}={value} is above n={self.n}, so no request could succeed. Lower it, or raise n"
                 )
+        if self.uses_consensus and self.when_alone == "accept":
+            raise CallerError(
+                "with conflicts=none, a majority of the replicas decides, so when_alone cannot be accept. If the "
+                f"bucket already has that setting, add when_alone={USE_DEFAULT} (in JSON: null)"
+            )
         if self.uses_consensus:
             self._refuse_custom_quorum()
 
@@ -358,8 +377,13 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.conflicts == "none"
 
     @property
+    def accepts_alone(self) -> bool:
+        """True if `when_alone=accept` takes effect. `strict` and `w=each` always need their quorums."""
+        return self.when_alone == "accept" and not (self.strict or self.every_region)
+
+    @property
     def uses_majority_quorums(self) -> bool:
-        return min(self.r, self.w) >= majority(self.n)
+        return min(self.r, self.w) >= majority(self.n) and not self.accepts_alone
 
     @property
     def r_before_write(self) -> int:
@@ -390,6 +414,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     local_reads: bool | None = None
     undo: int | None = None
     echo_aws: bool | None = None
+    when_alone: WhenAlone | None = None
 
     @property
     def own_grace(self) -> int | None:
@@ -453,6 +478,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             local_reads=below.local_reads if self.local_reads is None else self.local_reads,
             undo=below.undo if self.own_undo is None or (self.undo is None and not below.undo) else self.own_undo,
             echo_aws=below.echo_aws if self.echo_aws is None else self.echo_aws,
+            when_alone=self.when_alone or (UNSET if conflicts == "none" else below.when_alone),
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:

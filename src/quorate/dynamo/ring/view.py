@@ -86,6 +86,8 @@ class BucketView:
         self.n_max = max(quorum.before.n, quorum.n, self.w)
         """The number of replicas that can acknowledge a write."""
         self.strict = properties.strict
+        self.accepts_alone = properties.accepts_alone
+        """True if a host that reaches no other serves requests from its own copy (`when_alone=accept`)."""
         self.converting = False
         """True while a change of the bucket's `conflicts` setting is in progress (`node.upkeep.buckets.conversion`)."""
         self.refuses_siblings = False

@@ -8,6 +8,7 @@ from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.peers import Peers
+from quorate.dynamo.ring.view import BucketView
 from quorate.metadata.view import NodeView
 from quorate.node.common.peers.clocks import Clocks
 from quorate.node.common.peers.indirect_requests import IndirectRequests
@@ -23,6 +24,7 @@ class NodePeers(Peers):
 
     def __init__(self, ports: Ports, read_only_mode: ReadOnlyMode, view: NodeView) -> None:
         super().__init__(ports, read_only_mode, view)
+        self._is_near = view.is_near
         self.clocks = Clocks(ports, view, self)
         self.outages = Outages(ports, view, self)
         self.indirect = IndirectRequests(ports, view, self, self.outages)
@@ -133,6 +135,27 @@ class NodePeers(Peers):
     def tick(self, now_ms: float) -> None:
         super().tick(now_ms)
         self.outages.update()
+
+    def serves_alone(self, bucket: BucketView) -> bool:
+        """True if this node now serves `bucket` without a quorum: the bucket has `when_alone=accept`, and the node
+        expects no answer from any other host of its region (`outages`).
+
+        A node whose disk hangs has dropped its connections itself, and a node that has left has no host to stand for.
+        """
+        if not bucket.accepts_alone or self.has_withdrawn or not self._view.is_member:
+            return False
+        has_other_hosts = False
+        for member in self._view.other_numbers:
+            if self._is_near(member) and not self.shares_host(member):
+                if self.outages.expects(member, 0.0):
+                    return False
+                has_other_hosts = True
+        return has_other_hosts
+
+    def shares_host(self, member: int) -> bool:
+        """True for this node, and for the other workers of its host."""
+        hosts = self._view.hosts
+        return hosts.get(member) == hosts.get(self.own_number)
 
     def reconnecting_failure(self, replicas: list[int]) -> Failure:
         """The failure of a request that needs `replicas`, which this node expects to reach in a moment."""
