@@ -14,7 +14,7 @@
 | §6.5 admission control | `load` |
 
 From the bottom up, each importing only earlier ones: `write_flags`, `ring`, `versions`, `requests`, `gossip`, `load`,
-`health`, `bulk`, `store`, `parts`, `quorum`, `handoff`, `repair`, `coordinator`, `node`.
+`health`, `bulk`, `store`, `time_limits`, `parts`, `quorum`, `handoff`, `repair`, `coordinator`, `node`.
 
 This package imports only `base`, `storage` and `net`. The separate package `quorate.node` builds on it to add what the
 paper lacks, such as collections and regions. Stored formats, messages and placements here carry a few fields for those

@@ -11,6 +11,7 @@ from quorate.dynamo.ring.local_ring import LocalRing
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.dynamo.store.storage import Storage
+from quorate.dynamo.time_limits import TimeLimits
 
 
 class Parts:
@@ -36,3 +37,4 @@ class Parts:
         self.storage: Final = storage
         self.bootstrap: Final = bootstrap
         self.bulk = BulkSender(peers)
+        self.time_limits: Final = TimeLimits(ports, storage.sync_timer)

@@ -186,7 +186,7 @@ class Router(NodeContext):
         refusal = refusal or self.gate.expiry_refusal(bucket, request)
         if request.conditions and not bucket.uses_consensus:
             refusal = refusal or needs_consensus_failure(request.bucket)
-        limit.start(self._plain_path.time_limit_ms(request.timeout_ms))
+        limit.start(self.parts.time_limits.limit_ms(request.timeout_ms))
         if refusal is None and not limit.may_write(self.pressure):
             refusal = limit.failure()
         if refusal is not None:

@@ -12,7 +12,6 @@ A partition is *held back* while this node's copy, restored from an old state, m
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.base.limits import BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import AnyPut, Get, Job
@@ -55,7 +54,7 @@ class Routing[P: AnyPut]:
         if refusal is not None:
             get.reply(self.load.count_failed_get(refusal))
             return
-        get.timeout_ms = get.limit.start(self.time_limit_ms(get.request.timeout_ms))
+        get.timeout_ms = get.limit.start(self.parts.time_limits.limit_ms(get.request.timeout_ms))
         if get.placement.coordinates:
             self._coordinate_get(get)
         else:
@@ -120,7 +119,8 @@ class Routing[P: AnyPut]:
         if refusal is not None:
             self.refuse(put, refusal)
             return False
-        put.timeout_ms = put.limit.start(self.time_limit_ms(put.request.timeout_ms, put.size_bytes))
+        hops = 1 if put.placement.coordinates else 2
+        put.timeout_ms = put.limit.start(self.parts.time_limits.limit_ms(put.request.timeout_ms, put.size_bytes, hops))
         return True
 
     def _count_write(self, put: P) -> None:
@@ -191,12 +191,6 @@ class Routing[P: AnyPut]:
         return None
 
     # --- Limits ---
-
-    def time_limit_ms(self, asked_ms: int, size_bytes: int = 0) -> int:
-        """Return the time limit that the client asked for, or else this node's default, which grows with
-        `size_bytes`."""
-        default_ms = self.ports.options.request_timeout_ms + size_bytes // BYTES_PER_MS_MIN
-        return min(asked_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
 
     def refusal(self, name: str, quorum: int, n: int) -> Failure | None:
         """Return a failure if the request's r or w (`name`) is invalid, or this node cannot take another request."""

@@ -75,7 +75,7 @@ class LocalReads:
             node.get(request, reply, limit)
             return
         get = Get(bucket, self._live_buckets.direct_get_to_live_epoch(request), reply, limit)
-        get.timeout_ms = limit.start(node.coordinator.time_limit_ms(request.timeout_ms))
+        get.timeout_ms = limit.start(node.parts.time_limits.limit_ms(request.timeout_ms))
         LocalGet(node, self._start, get).start(reply)
 
 

@@ -16,7 +16,7 @@ from quorate.replica.new_versions import NodeVersions
 from quorate.values.consensus.next_values import ConsensusValue, Result
 from quorate.values.consensus.record_types import Ballot, ConsensusRecord
 from quorate.values.consensus.records import encode_consensus_record, trace_of
-from quorate.values.plain.operations import OUTCOME_FORGOTTEN
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN, running_ms
 from quorate.values.request_parts import is_transactional, step_of
 from quorate.values.requests import Delivery, FetchAndHold, PutRequest, WriteRequest
 from quorate.values.transactions import intents
@@ -80,8 +80,7 @@ def apply_once(
     if type(request) is not PutRequest or not request.operation or request.operation in value.refused:
         return apply_request(value, request)
     recent, listed = node.storage.recent, value.operations
-    waited_ms = node.pressure.waited_ms(request, one.limit.left_ms())
-    if recent.consensus_key_may_have_forgotten(key, value.record, listed, request, waited_ms):
+    if recent.consensus_key_may_have_forgotten(key, value.record, listed, request, running_ms(request, one.limit)):
         return OUTCOME_FORGOTTEN
     if request.operation in listed and recent.has_proposed(key, request):
         request = replace(request, repeated=True)  # This is a retry, although an HTTP client may not mark it as one.

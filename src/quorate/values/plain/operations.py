@@ -3,9 +3,13 @@
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code, Failure
-from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.time_limits import default_limit_ms
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest, WriteEnvelope
 from quorate.values.versions.attempts import has_ended, has_operation
@@ -37,6 +41,27 @@ def age_of(request: WriteEnvelope) -> float:
     if request.age_ms >= AGE_ASSUMED:
         return REQUEST_TIMEOUT_MAX_MS
     return inf if request.age_ms == AGE_UNKNOWN else request.age_ms
+
+
+def running_ms(request: PutRequest, limit: Limit) -> float:
+    """How long ago this attempt at `request` reached the cluster, apart from what its `age_ms` already includes."""
+    if not request.repeated:
+        return 0.0  # Only a retry's age matters.
+    return limit.waited_ms() + (_implied_ms(request, limit.granted_ms) if limit.granted_ms else 0)
+
+
+def with_forwarded_age(request: PutRequest, limit: Limit, remaining_ms: int) -> PutRequest:
+    """Return the retry to forward. Its `age_ms` includes any wait that the target cannot infer from `remaining_ms`."""
+    hidden_ms = int(running_ms(request, limit)) - _implied_ms(request, remaining_ms)
+    if hidden_ms <= 0 or not 0 <= request.age_ms < AGE_MAX_MS:
+        return request
+    return replace(request, age_ms=min(request.age_ms + hidden_ms, AGE_MAX_MS))
+
+
+def _implied_ms(request: PutRequest, remaining_ms: int) -> int:
+    """The time that a forwarded request has used up, unless its sender has given it more than the usual limit."""
+    usual_ms = request.timeout_ms or default_limit_ms(REQUEST_TIMEOUT_DEFAULT_MS, 0.0, len(request.value))
+    return max(0, usual_ms - remaining_ms)
 
 
 def has_seen_operation(record: Record | None, operation: int) -> bool:

@@ -11,6 +11,7 @@ to remove only the members that are older than that attempt, and cannot tell whi
 
 from typing import Final
 
+from quorate.base.admission.limit import Limit
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
@@ -33,6 +34,7 @@ from quorate.values.plain.operations import (
     OUTCOME_FORGOTTEN,
     age_of,
     has_seen_operation,
+    running_ms,
     sibling_of_earlier_attempt,
 )
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
@@ -85,7 +87,7 @@ def is_repeat(request: PutRequest) -> bool:
 
 
 def earlier_outcome(
-    node: NodeContext, placement: Placement, key: bytes, found: PreviousRecord, request: PutRequest, left_ms: int
+    node: NodeContext, placement: Placement, key: bytes, found: PreviousRecord, request: PutRequest, limit: Limit
 ) -> PreparedPut | Failure | None:
     """Return the put's result if an earlier attempt at `request` was applied, or may have been. None means that the put
     must be applied now.
@@ -113,8 +115,7 @@ def earlier_outcome(
         return Failure("unknown", CUT_OFF_TEXT)
     if request.forward_id:
         return None  # A busy key often lacks the proof below. The client's call is still open.
-    waited_ms = node.pressure.waited_ms(request, left_ms)
-    if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
+    if placement.coordinates and recent.may_be_forgotten(key, record, request, running_ms(request, limit)):
         return OUTCOME_FORGOTTEN
     return None
 

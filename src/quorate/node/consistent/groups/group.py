@@ -13,6 +13,7 @@ from typing import Final
 
 from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Failure
 from quorate.base.keyspace import bucket_of_storage_key
+from quorate.dynamo.time_limits import SLOW_QUORUM_MS
 from quorate.node.common.context import NodeContext
 from quorate.node.common.writes.key_queues import WaitingRequest
 from quorate.node.consistent.groups.election import Election
@@ -207,7 +208,10 @@ class Group:
             now_ms = node.ports.clock.monotonic_ms()
             node.load.in_flight -= len(replies) + len(reads)
             if ended:
-                node.load.on_answered(now_ms - ended[0].began_ms, now_ms)
+                took_ms = now_ms - ended[0].began_ms
+                node.load.on_answered(took_ms, now_ms)
+                if took_ms >= SLOW_QUORUM_MS:
+                    node.parts.time_limits.on_slow_quorum(took_ms)
             try:
                 if reads:
                     self._answer_reads(reads, now_ms)

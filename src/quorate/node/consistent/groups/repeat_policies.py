@@ -109,6 +109,7 @@ class WriteRepeatPolicy(RepeatById):
         super().__init__(put)
         self._view, self._challenge, self._placement, self._may_lead = view, challenge, put.placement, may_lead
         self._is_numbered = put.request.delivery is not None and may_resend and not is_relayed
+        self._has_id = put.request.operation != 0
         self._attempt_step = 1 if is_relayed else _ATTEMPTS_PER_FORWARD
         self._leads_for_sender = may_lead and is_relayed
         """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
@@ -120,8 +121,8 @@ class WriteRepeatPolicy(RepeatById):
         self.has_sole_target = not self.target_may_wait
 
     def extend_limit(self, parts: Parts, target: int, number: int, sent_ms: float) -> bool:
-        """Return False: the client's node resends the write instead (`resends`)."""
-        return False
+        """Extend only a write with an operation id. The client's node resends any other instead (`resends`)."""
+        return self._has_id and super().extend_limit(parts, target, number, sent_ms)
 
     def as_repeat(self, request: WriteEnvelope) -> WriteEnvelope:
         delivery = request.delivery

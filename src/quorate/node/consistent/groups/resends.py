@@ -52,7 +52,7 @@ class ResentWrite:
             may_pass = True
         is_consensus_key = node.view.bucket(self._request.bucket).uses_consensus
         # Back off: with the usual limit, a slow leader would spend its time on attempts that are already abandoned.
-        waited_ms = max(int(self._limit.waited_ms()), node.ports.options.request_timeout_ms)
+        waited_ms = max(int(self._limit.waited_ms()), node.parts.time_limits.limit_ms())
         attempt_ms = max(RECHECK_MS, min(3 * waited_ms, COMMAND_WAIT_MS_MAX - waited_ms))
         if may_pass and is_consensus_key and self._limit.extend(node.pressure, RECHECK_MS + attempt_ms):
             node.ports.scheduler.call_later(RECHECK_MS, self._resend)

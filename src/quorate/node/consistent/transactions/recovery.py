@@ -140,7 +140,7 @@ class TransactionRecovery:
         The blocked requests wait on this node, and only a step in its own queue wakes them.
         """
         request = TransactionStep(*_key_name_of(key), step)
-        timeout_ms = self._ports.options.request_timeout_ms
+        timeout_ms = self._node.parts.time_limits.limit_ms()
         limit = Limit(self._ports.clock, BACKGROUND, timeout_ms)
         return Wait(lambda resume: self._node.queues.submit(key, request, 0, limit, resume))
 
