@@ -97,10 +97,10 @@ class Partition(SmallCluster):
         super().__init__(5)
         self.follow_key(b"{tag}")
         self.replicas_here = replicas_here
-        self._side = [*self.replicas[:replicas_here], *self.others][:2]
+        self.side = [*self.replicas[:replicas_here], *self.others][:2]
         self._numbers = count()
         self.world.run(1_000)
-        self.here = session_of(self, self._side[-1])
+        self.here = session_of(self, self.side[-1])
         self.there = session_of(self, self.replicas[-1])
         self.there.call("KV.BUCKET", "b", f"conflicts={conflicts}")
         self.world.run(3_000)
@@ -110,7 +110,7 @@ class Partition(SmallCluster):
 
     def begin(self) -> None:
         self.world.run(100)
-        self.isolate(*self._side)
+        self.isolate(*self.side)
         self.world.run(5_000)
 
     def end(self) -> None:
@@ -269,3 +269,68 @@ def test_a_refused_key_transaction_does_not_fail_those_of_other_clients_on_its_k
     for client, first in zip(clients, [f"INCR {key}", f"DEL {key}", f"INCR {key}"], strict=True):
         client.send_multi([first, f"INCR {key}"])
     assert [shown(client.reply()) for client in clients] == [[1, 2], REFUSED, [3, 4]]
+
+
+def send_in_form(client: ClusterClient, form: str, lines: list[str]) -> None:
+    if form == "multi":
+        client.send_multi(lines)
+    else:
+        client.send(*lines)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("form", ["alone", "pipeline", "multi"])
+@pytest.mark.parametrize(
+    ("lines", "read", "expected"),
+    [
+        ("INCR $k; EXPIRE $k 900", "GET $k", b"20"),
+        ("SADD $k m# kept#; SREM $k m#", "SCARD $k", 20),
+        ("ZADD $k 1 m#; ZINCRBY $k 1 m#", "ZCOUNT $k 2 2", 20),
+        ("HINCRBY $k f 1; HSET $k g #", "HGET $k f", b"20"),
+    ],
+)
+def test_racing_clients_succeed_on_a_side_without_replicas(lines: str, read: str, expected: Any, form: str) -> None:
+    cluster = Partition(0)
+    key, numbers = cluster.new_key(), count()
+    cluster.begin()
+    clients = [session_of(cluster, node) for node in cluster.side * 2]
+    for _ in range(5):
+        calls = [lines_of(on(key, lines, next(numbers))) for _ in clients]
+        for part in [slice(0, 1), slice(1, 2)] if form == "alone" else [slice(None)]:
+            for client, call in zip(clients, calls, strict=True):
+                send_in_form(client, form, call[part])
+            replies = [client.wait_for_replies() for client in clients]
+            assert not [one for reply in replies for one in reply if isinstance(one, Exception)]
+    cluster.end()
+    assert run(cluster.there, on(key, read)) == expected
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("conflicts", CONFLICTS)
+@pytest.mark.parametrize("replicas_here", [0, 1])
+def test_a_batch_on_a_key_that_its_side_lacks_merges_like_single_commands(replicas_here: int, conflicts: str) -> None:
+    cluster = Partition(replicas_here, conflicts)
+    cases = [
+        ("INCRBY $k 100", "INCR $k; EXPIRE $k 900; INCR $k", "GET $k"),
+        ("INCRBY $k 100; EXPIRE $k 500", "INCR $k; DECR $k; GET $k", "GET $k"),
+        ("INCRBY $k 100; DEL $k", "INCR $k; EXPIRE $k 900", "GET $k"),
+        ("SADD $k a old", "SADD $k a; SREM $k a; SADD $k b", "SMEMBERS $k"),
+        ("SADD $k a old", "SADD $k b; SREM $k b", "SMEMBERS $k"),
+        ("SADD $k a old; SREM $k a", "SADD $k b; EXPIRE $k 900; SCARD $k", "SMEMBERS $k"),
+        ("HSET $k f 5 old 1", "HINCRBY $k f 1; HSET $k g 1; HDEL $k g", "HGETALL $k"),
+        ("HSET $k f 5 old 1", "HSET $k f 1; HINCRBY $k f 1", "HGETALL $k"),
+        ("ZADD $k 5 m 1 old", "ZINCRBY $k 1 m; ZADD $k 1 n; ZREM $k n", "ZRANGE $k 0 -1 WITHSCORES"),
+        ("SET $k 5", "INCR $k; INCR $k; GET $k", "GET $k"),
+    ]
+    keys = [[cluster.new_key() for _ in range(3)] for _ in cases]
+    cluster.begin()
+    for (before, _, _), same in zip(cases, keys, strict=True):
+        cluster.there.pipeline(*[line for key in same for line in lines_of(on(key, before))])
+    for (_, lines, _), same in zip(cases, keys, strict=True):
+        single, piped, queued = [lines_of(on(key, lines)) for key in same]
+        alone = [run(cluster.here, line) for line in single]
+        assert REFUSED not in alone and cluster.here.pipeline(*piped) == cluster.here.multi(queued) == alone, lines
+    cluster.end()
+    for (_, lines, read), same in zip(cases, keys, strict=True):
+        values = [(run(cluster.there, on(key, read)), run(cluster.there, f"TTL {key}") // 100) for key in same]
+        assert values[0] == values[1] == values[2], lines

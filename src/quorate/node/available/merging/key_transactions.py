@@ -27,6 +27,7 @@ from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, record_of_peer
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.operation import ElementOperation
+from quorate.node.available.merging.put import unchanged_result
 from quorate.node.available.plain.put import are_out_of_reach, witnesses_for
 from quorate.node.common.context import NodeContext
 from quorate.node.common.requests.path import Path
@@ -42,15 +43,15 @@ from quorate.values.requests import CommitHeld, FetchAndHold
 from quorate.values.versions.write_rules import WriteRules
 
 _NO_MAJORITY_TEXT: Final = (
-    "a script needs a majority of the key's replicas, and so does a MULTI with a command that needs one, such as a "
-    "pop. Nothing was written. Check `quorate status`"
+    "a condition, a script or a pop needs a majority of the key's replicas, also inside a MULTI. Nothing was written. "
+    "Check `quorate status`"
 )
 
 Done = Callable[[bytes], None]
 
 
 def _shown(node: NodeContext, key: bytes, record: Record | None) -> GetResult:
-    return get_result(record, key_hash(key), node.ports.clock.wall_ms())
+    return get_result(record, key_hash(key), node.ports.clock.wall_ms(), True)
 
 
 def _is_commit(one: WaitingRequest) -> TypeGuard[WaitingRequest[CommitHeld]]:
@@ -93,11 +94,16 @@ class KeyTransactions:
         if _is_commit(one):
             _Commit(self, key, one, release_queue).advance()
             return
+        self.hold_and_answer(key, one, _shown(self._node, key, self._local_record(key)), release_queue)
+
+    def _local_record(self, key: bytes) -> Record | None:
+        storage, placement = self._node.storage, self._node.view.placement_of(key)
         try:
-            record = self._node.storage.records.previous(key).record
+            if placement.coordinates:
+                return storage.records.previous(key).record
+            return storage.hints.held(placement.write_replicas, key)[0]
         except StorageError:
-            record = None  # The commit reads the other replicas, or reports the error.
-        self.hold_and_answer(key, one, _shown(self._node, key, record), release_queue)
+            return None  # The commit reads the other replicas, or reports the error.
 
     def hold_and_answer(self, key: bytes, one: WaitingRequest, found: GetResult, release_queue: Done) -> None:
         request = one.request
@@ -139,12 +145,15 @@ class _Commit(ElementOperation):
         return None if changed is record else changed, found.marker
 
     def _finish_unchanged(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: PreviousRecord) -> None:
-        if self._changed_key is None:
+        if self._changed_key is not None:
+            if self._lease is not None:
+                self._lease.release()
+            self._transactions.hold_and_answer(self._key, self._requests.pop(), self._changed_key, self._on_done)
+        elif self._unwitnessed_removals and self._commit.read.expiry_ms is None:
+            # The commands have removed only what they added, so no replica needs to confirm that the key is missing.
+            self._answer_requests(unchanged_result(self._key, found.record))
+        else:
             super()._finish_unchanged(bucket, placement, plan, found)
-            return
-        if self._lease is not None:
-            self._lease.release()
-        self._transactions.hold_and_answer(self._key, self._requests.pop(), self._changed_key, self._on_done)
 
     def _go_on_without_majority(self) -> None:
         self._lacks_majority = True

@@ -31,6 +31,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
 from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure, error_code
 from quorate.base.keyspace import split_storage_key
@@ -583,7 +585,7 @@ class ElementOperation(PendingWrite):
                 elif type(outcome) is Failure:
                     one.answer(outcome)
                 else:
-                    one.answer(PutResult(result.context, result.siblings, outcome))
+                    one.answer(replace(result, outcomes=outcome))
         finally:
             if requests:
                 self._on_done(self._key)

@@ -305,17 +305,7 @@ class PendingWrite:
 
     def _withhold_replies(self, claims: list[WaitingChanges]) -> None:
         for one in claims:
-            # Among fallbacks, each node coordinates. Their replies prove nothing, and most would be withheld.
-            if not self._is_on_side_without_replicas(one):
-                one.outcome = self._leases.contested_keys.note_race(self._key)
-
-    def _is_on_side_without_replicas(self, request: WaitingChanges) -> bool:
-        """True if another host has confirmed that the key's replicas are out of reach. A bad link is not enough."""
-        node = self._node
-        placement = node.view.placement_of(self._key)
-        began_ms = node.ports.clock.monotonic_ms() - request.limit.waited_ms()
-        is_gone = node.peers.indirect.is_confirmed_gone
-        return not placement.coordinates and all(is_gone(one, began_ms) for one in placement.other_read_replicas)
+            one.outcome = self._leases.contested_keys.note_race(self._key)
 
     def _needs_lease(self) -> bool:
         for changes in self._changes:  # noqa: SIM110 - a generator is slower
