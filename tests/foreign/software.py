@@ -31,11 +31,10 @@ class Software:
         return _TEST_NAME_PATTERN.findall(self.path.read_text(encoding="utf-8"))
 
 
-SET_NX = SETNX_REFUSAL = "conditions need a conflicts=none bucket"
 SCRIPT = "scripts that use several keys, or undeclared ones, need a conflicts=none bucket"
 WATCH_REFUSAL = "WATCH needs a conflicts=none bucket"
 LISTS = "lists need a conflicts=none bucket"
-WITHOUT_CONFLICTS = (SET_NX, SCRIPT, LISTS, WATCH_REFUSAL)
+WITHOUT_CONFLICTS = (SCRIPT, LISTS, WATCH_REFUSAL)
 """Refusals that do not occur in `conflicts=none` buckets."""
 
 DJANGO_PACKAGES = "Django==6.1.4 asgiref==3.14.1 sqlparse==0.6.1 redis==8.2.1 "
@@ -60,24 +59,17 @@ _PYDANTIC_PACKAGES = (
 )
 
 TESTED_SOFTWARE = [
-    Software("Django's cache", "django_cache.py", DJANGO_PACKAGES, {"test_add": SET_NX, "test_get_or_set": SET_NX}),
-    Software("Django's sessions", "django_sessions.py", DJANGO_PACKAGES, {"test_cache": SET_NX}),
-    Software("django-redis", "django_redis.py", DJANGO_REDIS, {"test_add": SET_NX, "test_lock": SET_NX}),
+    Software("Django's cache", "django_cache.py", DJANGO_PACKAGES),
+    Software("Django's sessions", "django_sessions.py", DJANGO_PACKAGES),
+    Software("django-redis", "django_redis.py", DJANGO_REDIS),
+    Software("django-ratelimit", "django_ratelimit.py", DJANGO_PACKAGES + "django-ratelimit==4.1.0"),
     Software("Flask-Session", "flask_session.py", _FLASK_PACKAGES + "Flask-Session==0.8.0 msgspec==0.23.0"),
-    Software(
-        "Flask-Caching", "flask_caching.py", _FLASK_PACKAGES + "Flask-Caching==2.5.1", {"test_add": SETNX_REFUSAL}
-    ),
-    Software(
-        "aiocache",
-        "aiocache.py",
-        "aiocache==0.12.3 redis==8.2.1",
-        {"test_add": SET_NX, "test_lock": SET_NX},
-    ),
+    Software("Flask-Caching", "flask_caching.py", _FLASK_PACKAGES + "Flask-Caching==2.5.1"),
+    Software("aiocache", "aiocache.py", "aiocache==0.12.3 redis==8.2.1"),
     Software(
         "dogpile.cache",
         "dogpile_cache.py",
         "dogpile.cache==1.5.0 decorator==5.3.2 stevedore==5.10.0 redis==8.2.1",
-        {"test_distributed_lock": SET_NX},
     ),
     Software(
         "fastapi-cache2",
@@ -124,15 +116,15 @@ TESTED_SOFTWARE = [
         "python-redis-lock",
         "redis_lock.py",
         "python-redis-lock==4.0.1 redis==8.2.1",
-        {"test_one_holder": SET_NX, "test_waiting": SET_NX, "test_many_holders": SET_NX},
+        {"test_one_holder": SCRIPT, "test_waiting": SCRIPT, "test_many_holders": SCRIPT},
     ),
     Software(
         "redis-py",
         "redis_py.py",
         "redis==8.2.1",
-        {"test_lock": SET_NX, "test_watch": WATCH_REFUSAL},
+        {"test_watch": WATCH_REFUSAL},
     ),
-    Software("Rails' cache", "rails_cache.rb", "ruby-activesupport ruby-redis", {"test_unless_exist": SET_NX}),
+    Software("Rails' cache", "rails_cache.rb", "ruby-activesupport ruby-redis"),
     Software(
         "connect-redis",
         "connect_redis.mjs",

@@ -32,7 +32,7 @@ def test_trace_spans_never_contain_values_and_contain_keys_only_on_request(share
                 await db.bucket("b").ttl("bob")
                 await db.status()
                 with pytest.raises(quorate.CallerError):
-                    await db.bucket("b").put("bob", "private", if_absent=True)
+                    await db.bucket("b").put("bob", "private", w=7)
 
     asyncio.run(main())
     *spans, parent = exporter.get_finished_spans()

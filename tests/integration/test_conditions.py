@@ -1,4 +1,4 @@
-"""Conditional writes, atomic updates and locks of the Python clients, in a bucket without conflicts."""
+"""Conditional writes, atomic updates and locks of the Python clients."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
@@ -16,6 +16,7 @@ from tests.support.protocols.client_flavours import connected_client
 pytestmark = pytest.mark.integration
 
 Play = Callable[[Callable[[Any], Awaitable[None]]], None]
+EACH_KIND_OF_BUCKET = pytest.mark.parametrize("bucket", ["names", "claims"], ids=["none", "siblings"])
 
 
 @pytest.fixture(scope="module")
@@ -71,10 +72,16 @@ def test_a_failed_condition_raises_an_error_with_the_current_value(play: Play) -
     play(scenario)
 
 
-def test_always_writable_buckets_refuse_conditional_writes(play: Play) -> None:
+def test_conditions_work_in_an_always_writable_bucket(play: Play) -> None:
     async def scenario(db: Any) -> None:
-        with pytest.raises(CallerError, match="quorate bucket set carts conflicts=none"):
-            await db.bucket("carts").put("alice", 1, if_absent=True)
+        claims = db.bucket("claims")
+        racing = [claims.put("ann", number, if_absent=True) for number in range(4)]
+        outcomes = await asyncio.gather(*racing, return_exceptions=True)
+        [context] = [one for one in outcomes if not isinstance(one, ConditionNotMet)]
+        assert (await claims.get("ann")).value == outcomes.index(context)
+        await claims.delete("ann", if_context=context)
+        with pytest.raises(ConditionNotMet):
+            await claims.put("ann", 1, if_present=True)
         with pytest.raises(CallerError, match="give only one of"):
             await db.bucket("names").put("alice", 1, if_absent=True, if_present=True)
 
@@ -95,9 +102,10 @@ def test_concurrent_conditional_updates_lose_no_write(play: Play) -> None:
     play(scenario)
 
 
-def test_only_one_client_holds_a_lock_and_its_fencing_tokens_increase(play: Play) -> None:
+@EACH_KIND_OF_BUCKET
+def test_only_one_client_holds_a_lock_and_its_fencing_tokens_increase(play: Play, bucket: str) -> None:
     async def scenario(db: Any) -> None:
-        names = db.bucket("names")
+        names = db.bucket(bucket)
         tokens = []
         for _ in range(3):
             began_s = monotonic()
@@ -120,9 +128,10 @@ def test_only_one_client_holds_a_lock_and_its_fencing_tokens_increase(play: Play
     play(scenario)
 
 
-def test_a_client_does_not_release_a_lock_that_it_has_lost(play: Play) -> None:
+@EACH_KIND_OF_BUCKET
+def test_a_client_does_not_release_a_lock_that_it_has_lost(play: Play, bucket: str) -> None:
     async def scenario(db: Any) -> None:
-        names = db.bucket("names")
+        names = db.bucket(bucket)
         lost = names.lock("lost", ttl=1)
         await lost.acquire()
         other = names.lock("lost")
@@ -167,10 +176,8 @@ def test_an_exception_inside_a_lock_block_is_not_masked_by_the_release(play: Pla
     play(scenario)
 
 
-def test_acquiring_a_lock_needs_a_conflicts_none_bucket_and_a_positive_ttl(play: Play) -> None:
+def test_acquiring_a_lock_needs_a_positive_ttl(play: Play) -> None:
     async def scenario(db: Any) -> None:
-        with pytest.raises(CallerError, match="quorate bucket set carts conflicts=none"):
-            await db.bucket("carts").lock("job").acquire()
         with pytest.raises(CallerError, match="whole number of seconds"):
             await db.bucket("names").lock("job", ttl=0)
 

@@ -15,15 +15,8 @@ class Difference:
 
 KNOWN_DIFFERENCES = [
     Difference(
-        "`SET … NX`, `SET … XX`, `SETNX`, `MSETNX`, `HSETNX`, `RENAMENX`",
-        """
-        SET key value NX
-        SET key value XX
-        SET key value XX EX lifetime
-        SETNX key value
-        HSETNX key field value
-        RENAMENX key key
-        """,
+        "`MSETNX` of several keys, `RENAMENX`",
+        "MSETNX key value {t}other value\nRENAMENX key {t}other",
         conditional=True,
     ),
     Difference("`RENAME`, `SMOVE`", "RENAME key {t}other\nSMOVE key {t}other member", conditional=True),

@@ -54,8 +54,7 @@ def test_redis_py_works_unchanged(shared_cluster: Cluster, protocol: int) -> Non
         for i in range(20):
             pipeline.set(f"{bucket}:p{i}", i).get(f"{bucket}:p{i}")
         assert pipeline.execute() == [result for i in range(20) for result in (True, str(i).encode())]
-        with pytest.raises(ResponseError, match="conditions need a conflicts=none bucket"):
-            client.set(key, "x", nx=True)
+        assert [client.set(f"{bucket}:lock", "x", nx=True) for _ in range(2)] == [True, None]
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -30,13 +30,12 @@ _GROUPS: Final = {
     "cluster": "Cluster",
 }
 _NOTES: Final = (
-    ("`EXPIRE` and its variants, with a condition", "It needs a majority of the key's replicas."),
-    ("`SET`, `DELEX`", "Conditions, such as `NX`, `XX` and `IFEQ`, are refused."),
-    ("`BITFIELD`, `BITOP`", "`SET`, `INCRBY`, and a destination that is also a source are refused."),
+    ("Conditions, such as `NX`, `XX`, `GT` and `IFEQ`; `SETNX`, `HSETNX`, `HSETEX`, `HGETDEL`, `SETBIT`, `BITFIELD`",
+     "They need a majority of the key's replicas."),
+    ("`MSETNX` of several keys, `BITOP` into one of its sources, `HSETEX` with a TTL", "They are refused."),
     ("`GET`", "It fails with `SIBLINGS` if [siblings](../build/keys.md#siblings) need a merge."),
     ("`INCR` and its variants",
      "Every increment counts. Without a majority, [replies can repeat](../build/types.md#replies)."),
-    ("`ZADD` with `NX`, `XX`, `GT` or `LT`", "It needs a majority of the key's replicas."),
     ("`GETSET`, `SET … GET`",
      "Sets the value and returns the old one. In a network partition, both sides can get the same old value, unless "
      "it was incremented: then the command needs a majority of the key's replicas."),

@@ -209,10 +209,10 @@ class Bucket[Written = Any, Read = Any]:
         `w` is the number of replicas that must store it, and `ttl` the time until it expires, with 0 for never. Both
         default to the bucket's properties. With `strict`, fallback nodes do not count towards `w`.
 
-        In a `conflicts=none` bucket, a put can have a condition: `if_absent`, `if_present`, or `if_context`, which
-        requires that the key is unchanged since that context. There, `context` acts like `if_context`, and an empty one
-        like `if_absent`. If the condition is not met, nothing is stored, and `ConditionNotMet` is raised, whose `got`
-        is the key's current content. Other buckets refuse conditions with a `CallerError`.
+        A put can have a condition, which needs a majority of the key's replicas: `if_absent`, `if_present`, or
+        `if_context`, which requires that the key is unchanged since that context. If it is not met, nothing is stored,
+        and `ConditionNotMet` is raised, whose `got` is the key's current content. In a `conflicts=none` bucket,
+        `context` acts like `if_context`, and an empty one like `if_absent`.
 
         If the key holds a map, set or other collection, a JSON object or array needs a `content_type`. Without one, it
         would turn the collection into plain JSON, and raises `WrongType`.
@@ -699,7 +699,7 @@ class Bucket[Written = Any, Read = Any]:
         return SortedSet(self._calls, self._name, key)
 
     def lock(self, name: Key, ttl: Seconds = 10, timeout: float | timedelta = 10) -> Lock:
-        """Return a lock on the key `name`. The bucket must have `conflicts=none`.
+        """Return a lock on the key `name`.
 
         The lock expires after `ttl` seconds. Acquiring it waits up to `timeout` seconds for another holder, or not at
         all with 0.

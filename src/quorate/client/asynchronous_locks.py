@@ -1,10 +1,10 @@
 """Locks of the asynchronous client.
 
-A lock is a key with a TTL in a `conflicts=none` bucket. It is written only if it is absent, and replaced or deleted
-only if it is unchanged. Its value names the holder, so a client recognises its own unanswered write.
+A lock is a key with a TTL. It is written only if it is absent, and replaced or deleted only if it is unchanged. Its
+value names the holder, so a client recognises its own unanswered write.
 
-The *fencing token* is the hybrid logical clock time of the write that took the lock. In such a bucket, each write of a
-key has a later time than all earlier ones, regardless of wall clocks. Nodes forget a deleted key only after the `grace`
+The *fencing token* is the hybrid logical clock time of the write that took the lock. A conditional write has a later
+time than all earlier writes of its key, regardless of wall clocks. Nodes forget a deleted key only after the `grace`
 period, when all their clocks are past its last write. So the tokens of a name only grow, and unused names leave nothing
 behind.
 """
@@ -79,9 +79,8 @@ class Lock:
     async def acquire(self) -> int:
         """Wait for the lock, and take it; gives the fencing token.
 
-        Raises `LockNotHeld` if other clients hold it until the timeout, `CallerError` in an always-writable bucket, and
-        `Unavailable` or `OutcomeUnknown` if the nodes do not answer. In the last case, and if the task is cancelled,
-        the lock may be taken; it then expires.
+        Raises `LockNotHeld` if other clients hold it until the timeout, and `Unavailable` or `OutcomeUnknown` if the
+        nodes do not answer. In the last case, and if the task is cancelled, the lock may be taken; it then expires.
         """
         if self._token:
             raise CallerError("this object already holds the lock: release it, or create another lock object")
@@ -151,7 +150,7 @@ class Lock:
                 await change(self._context)
                 return
             except ConditionNotMet as error:
-                if not (self._is_held_by_this_client(error.got) or self._has_only_expired(error.got)):
+                if not (self._is_held_by_this_client(error.got) or await self._has_only_expired(error.got)):
                     break
                 self._context = error.got.context
         self._token = 0
@@ -160,11 +159,15 @@ class Lock:
     def _is_held_by_this_client(self, got: Got) -> bool:
         return _holder_of(got) == self._holder_id
 
-    def _has_only_expired(self, got: Got) -> bool:
+    async def _has_only_expired(self, got: Got) -> bool:
         """True if the lock's expiry is the only write since this client's last one, so no other client has held it."""
         if got or not got.context or monotonic() < self._expires_s:
             return False
-        return _count_writes_between(self._context, got.context) == 1
+        count = _count_writes_between(self._context, got.context)
+        if not count:
+            return not _count_writes_between(got.context, self._context)  # The nodes may have forgotten the key.
+        # Only in a `conflicts=none` bucket is an expiry always a write. Elsewhere, one write may be another holder's.
+        return count == 1 and (await self._bucket.properties())["conflicts"] == "none"
 
 
 # The decoder of contexts is imported late: it needs a dozen modules, which a program without locks should not load.
@@ -184,4 +187,4 @@ def _count_writes_between(earlier: str, later: str) -> int:
 
 
 def _holder_of(got: Got) -> str:
-    return got.siblings[0].data.decode("utf-8", "replace") if got else "a client that has just released it"
+    return got.siblings[-1].data.decode("utf-8", "replace") if got else "a client that has just released it"

@@ -277,7 +277,7 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
         return SortedSet(self._inner.sorted_set(key))
 
     def lock(self, name: Key, ttl: Seconds = 10, timeout: float | timedelta = 10) -> Lock:
-        """Return a lock on the key `name`, which expires after `ttl` seconds. The bucket must have `conflicts=none`."""
+        """Return a lock on the key `name`, which expires after `ttl` seconds."""
         return Lock(self._inner.lock(name, ttl, timeout))
 
     def set(self, key: Key, *mistaken: object, **options: object) -> Set:

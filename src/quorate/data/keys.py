@@ -17,16 +17,11 @@ from quorate.values.requests import DataWrite, PutRequest
 
 Key = tuple[bytes, bytes]
 """A bucket and a key within it."""
-CONDITIONS_NEED = "conditions need"
 SCRIPTS_NEED = "scripts that use several keys, or undeclared ones, need"
 STREAMS_NEED = "streams need"
 """The start of the error message for streams in an always-writable bucket (`needs_no_conflicts`)."""
 FIELD_TTLS_NEED = "TTLs of hash fields need"
 """The start of the error message for TTLs of hash fields in an always-writable bucket."""
-
-
-class PrivateCopies:
-    """The base of a store whose keys no other client can change. Conditions hold there in every kind of bucket."""
 
 
 def check_element_name(size: int) -> None:
@@ -41,13 +36,11 @@ def needs_no_conflicts(bucket: bytes, feature: str) -> CallerError:
     return CodedError(needs_consensus_message(bucket, feature), Code.NEEDS_CONSENSUS)
 
 
-def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = CONDITIONS_NEED) -> None:
+def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str) -> None:
     """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node is not serving."""
     checked: bytes | None = None
     for bucket, _ in keys:
         if bucket != checked and not store.bucket_properties(bucket).uses_consensus:
-            if feature == CONDITIONS_NEED and isinstance(store, PrivateCopies):
-                return
             raise needs_no_conflicts(bucket, feature) if store.serves else Failed(NOT_SERVING)
         checked = bucket
 

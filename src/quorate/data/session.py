@@ -531,7 +531,7 @@ def _get_without_lease(store: KeyStore, request: GetRequest, reply: Callable[[Ge
 def _may_resend(request: Any, failure: Failure) -> bool:
     """False if the request has a deadline, or if only its whole command can be retried: after a lost race it must read
     the key again, and the id of a pop or commit is good for one attempt."""
-    if request.timeout_ms or failure.code in (Code.KEEPS_CHANGING, Code.TAKEN_BY_ANOTHER):
+    if request.timeout_ms or failure.code in (Code.KEEPS_CHANGING, Code.TAKEN_BY_ANOTHER, Code.NEEDS_CONSENSUS):
         return False
     if type(request) is EntriesRequest and request.members and failure.kind == "unavailable":
         return False  # Its page ends early instead, and the next one may use other members.

@@ -157,8 +157,8 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """For a new cluster only: seconds for which tombstones are kept, until you set the bucket property `grace`.
     Default: 86400 (a day), or 1200 with `as_redis`."""
     conflicts: Conflicts | Literal[""] = ""
-    """For a new cluster only: the default kind of bucket, `siblings`, `lww` or `none`. With `none`, locks, lists and
-    scripts work in every bucket, and every request needs a majority of its replicas. Default: `siblings`."""
+    """For a new cluster only: the default kind of bucket, `siblings`, `lww` or `none`. With `none`, lists and
+    transactions work in every bucket, and every request needs a majority of its replicas. Default: `siblings`."""
     as_redis: bool = False
     """Look like one Redis server instead of a Redis Cluster. A new cluster keeps this for all its nodes, and its
     buckets default to `conflicts=none` and `placement=together`."""

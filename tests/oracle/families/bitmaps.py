@@ -43,14 +43,14 @@ BITFIELD bits OVERFLOW junk
 BITFIELD bits GET width
 BITFIELD_RO bits GET width place GET width place
 BITFIELD_RO bits SET width place 1
-"""
-
-CONDITIONAL = """
 SETBIT bits offset bit
 SETBIT bits offset 2
 SETBIT bits -1 bit
-BITOP operation bits bits+
 BITFIELD bits SET width place amount GET width place
 BITFIELD bits OVERFLOW overflow INCRBY width place amount INCRBY width place amount
 BITFIELD bits OVERFLOW overflow SET width place amount
+"""
+
+CONDITIONAL = """
+BITOP operation bits bits+
 """

@@ -1,10 +1,9 @@
-"""Commands with a condition, and moves. Quorate supports them in `conflicts=none` buckets.
+"""Commands with a condition, and moves. Those on several keys need `conflicts=none` buckets.
 
 GT and LT compare with times that do not depend on when the command arrives.
 """
 
-COMMANDS = ""
-CONDITIONAL = """
+COMMANDS = """
 SET key value NX
 SET key value XX
 SET key value NX EX lifetime
@@ -20,18 +19,7 @@ SETNX key value
 SETNX key value
 SETNX key
 MSETNX key value
-MSETNX key value key value
 MSETNX key value key
-HSETNX key field value
-HSETNX key field value
-HSETNX key field
-RENAME key key
-RENAME key key
-RENAME key
-RENAMENX key key
-SMOVE key key member
-SMOVE key key member
-SMOVE key key
 EXPIRE key lifetime NX
 EXPIRE key lifetime XX
 EXPIRE key lifetime NX GT
@@ -47,6 +35,16 @@ EXPIREAT key unix GT XX
 PEXPIREAT key unix_ms NX
 PEXPIREAT key unix_ms GT
 PEXPIREAT key unix_ms LT XX
+"""
+CONDITIONAL = """
+MSETNX key value key value
+RENAME key key
+RENAME key key
+RENAME key
+RENAMENX key key
+SMOVE key key member
+SMOVE key key member
+SMOVE key key
 """
 REDIS_8 = """
 SET key value

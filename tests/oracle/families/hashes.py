@@ -21,6 +21,9 @@ WORDS = {
     "cursor_junk": one_of("x", "1.5"),
 }
 COMMANDS = """
+HSETNX key field value
+HSETNX key field value
+HSETNX key field
 HSET key field value
 HSET key field value
 HSET key field value field value field value

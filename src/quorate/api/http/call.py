@@ -84,8 +84,8 @@ class Call:
         return self.login.account
 
     @property
-    def supports_conditions(self) -> bool:
-        """True if the request's bucket supports conditional writes, which needs `conflicts=none`."""
+    def uses_consensus(self) -> bool:
+        """True if the request's bucket has `conflicts=none`."""
         return self.store.bucket_properties(self.path["bucket"]).uses_consensus
 
     @property

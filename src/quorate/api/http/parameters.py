@@ -212,7 +212,7 @@ RETRY_AGE = _integer_parameter(
 IF_MATCH = Parameter(
     "If-Match", "header",
     "Write only if the key's value has one of these `ETag`s, or with `*`: if it has any value. Needs a "
-    "`conflicts=none` bucket, as all conditions of writes do.",
+    "majority of the key's replicas, as all conditions of writes do.",
     parse_write_etags,
 )  # fmt: skip
 IF_NONE_MATCH = Parameter(

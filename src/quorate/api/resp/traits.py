@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypedDict
 
 from quorate.api.resp.scripting.scripts import Script
 from quorate.data.events import Events, EventsOf
-from quorate.data.keys import CONDITIONS_NEED, Key
+from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.transactions.overwrites import Step
 from quorate.values.requests import PutRequest
@@ -150,7 +150,7 @@ def lacks_option(first: int, *options: bytes) -> ArgumentTest:
     return lambda arguments: not any(argument.upper() in options for argument in arguments[first:])
 
 
-def only_if(test: ArgumentTest, feature: str = CONDITIONS_NEED) -> ConsensusOf:
+def only_if(test: ArgumentTest, feature: str) -> ConsensusOf:
     """Require `conflicts=none` for the forms of a command that pass `test`."""
     return lambda arguments, keys: (keys if test(arguments) else [], feature)
 
@@ -161,8 +161,8 @@ def for_target(feature: str) -> ConsensusOf:
 
 
 def if_keys_differ(feature: str) -> ConsensusOf:
-    """Require `conflicts=none` for both keys of a move, unless they are the same."""
-    return lambda arguments, keys: (keys if keys[0] != keys[-1] else [], feature)
+    """Require `conflicts=none` for all keys, unless they are the same."""
+    return lambda arguments, keys: (keys if keys.count(keys[0]) < len(keys) else [], feature)
 
 
 def if_in_place(feature: str) -> ConsensusOf:

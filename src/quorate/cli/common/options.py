@@ -60,7 +60,7 @@ new_cluster_options = stack_decorators(
     ),
     click.option(
         "--as-redis", is_flag=True, default=None,
-        help="Look like one Redis server. In a new cluster, locks, lists and scripts then work in every bucket, and "
+        help="Look like one Redis server. In a new cluster, lists and transactions then work in every bucket, and "
         "every request needs a majority of its replicas.",
     ),
 )  # fmt: skip

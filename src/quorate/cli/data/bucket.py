@@ -62,7 +62,7 @@ _OMITTED_PROPERTY_DEFAULTS = {"regions": ALL_REGIONS, "placement": "spread"}
 """Default values of properties. A node omits a property from its reply if it has this value."""
 NOTES_BY_CONFLICTS = {
     "siblings": "Concurrent values are kept from now on. Values that were overwritten earlier are not restored.",
-    "none": "Conditions, locks and scripts work now.",
+    "none": "Lists, streams and transactions work now.",
 }
 
 defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster's defaults instead of BUCKET.")
@@ -177,7 +177,7 @@ def _describe_properties() -> str:
     "set",
     short_help="Change properties of BUCKET.",
     epilog=f"{_describe_properties()}\n\n\b\nExamples:\n  quorate bucket set sessions conflicts=lww ttl=3600\n"
-    "  quorate bucket set locks conflicts=none\n"
+    "  quorate bucket set jobs conflicts=none\n"
     "  quorate bucket set --defaults n=3 r=2 w=2",
 )
 @click.argument("arguments", nargs=-1, required=True, metavar="[BUCKET] NAME=VALUE...")

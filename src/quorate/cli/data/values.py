@@ -48,9 +48,7 @@ context_option = click.option(
     "--context", help="Context that get or put printed. Replaces only the values that it covers."
 )
 
-if_context_option = click.option(
-    "--if-context", help="Write only if nothing was written since this context. Needs a bucket with conflicts=none."
-)
+if_context_option = click.option("--if-context", help="Write only if nothing was written since this context.")
 
 
 @click.command(
@@ -64,7 +62,7 @@ if_context_option = click.option(
 @click.argument("value", required=False)
 @click.option("--file", "source", type=click.File("rb"), help="Read the value from a file, or - for stdin.")
 @context_option
-@click.option("--if-absent", is_flag=True, help="Write only if KEY does not exist. Needs a bucket with conflicts=none.")
+@click.option("--if-absent", is_flag=True, help="Write only if KEY does not exist.")
 @if_context_option
 @w_option
 @click.option(

@@ -1,4 +1,4 @@
-"""Runs a key transaction: a MULTI, a script or pipelined commands on one always-writable key, atomically.
+"""Runs a key transaction: a MULTI, a script, a condition or pipelined commands on one always-writable key.
 
 They run here, on a copy of the key, like any transaction. The key's coordinator supplies the copy, and stores their
 changes as one write if the key has not changed since (`node.available.merging.key_transactions`). Otherwise they run
@@ -7,18 +7,19 @@ again.
 
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.failure import Failure
-from quorate.data.failures import Failed
-from quorate.data.keys import SCRIPTS_NEED, Key, needs_no_conflicts
-from quorate.data.session import Operation, Session
+from quorate.data.failures import NOT_SERVING, Failed
+from quorate.data.keys import SCRIPTS_NEED, Key, needs_no_conflicts, require_writable
+from quorate.data.session import Operation, Session, raise_if_failure
 from quorate.data.transactions.runner import CommitGroup, Transaction
 from quorate.data.workspaces.one_key import KeyWorkspace
-from quorate.dynamo.requests import GetResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.values.key_transactions import KEY_HOLD_MS_MAX, CommitNeed, state_of
 from quorate.values.plain.results import get_result
 from quorate.values.request_parts import changes_of
@@ -50,15 +51,59 @@ async def atomically_on_key[S: Session, T](
         transaction.start()
 
     outcome: T | Failure = await steps.Wait(start)
-    if isinstance(outcome, Failure):
-        raise Failed(outcome)
-    return outcome
+    return raise_if_failure(outcome)
+
+
+def exclusively[S: Session, T](session: S, key: Key, body: Callable[[S], Operation[T]]) -> Operation[T]:
+    """Run `body`, whose write depends on what `key` holds, so that no two clients act on the same state.
+
+    For a `conflicts=none` key, `body` must see to that itself, with a conditional put or a transaction. Any other key
+    needs a majority of its replicas, even if `body` writes nothing.
+    """
+    if session.coordinates_edits(key):
+        _require_commit_possible(session, key)
+        return atomically_on_key(session, key, partial(_run_serially, body), Access.UPDATE)
+    return _run_serially(body, session)
+
+
+async def commit_alone[T](
+    session: Session, key: Key, body: Callable[[Session], Operation[T]], operation: int
+) -> tuple[T, PutResult]:
+    """Run `body` on an always-writable key like `exclusively`, and also return the result of its commit. The string
+    or tombstone that it writes stores the id `operation`."""
+    _require_commit_possible(session, key)
+    started: list[_KeyTransaction] = []
+
+    def start(reply: Callable[[T | Failure], None]) -> None:
+        transaction = _KeyTransaction(
+            [Transaction(session, {key: None}, partial(_run_serially, body), reply)], {}, True
+        )
+        transaction.operation = operation
+        started.append(transaction)
+        transaction.start()
+
+    outcome: T | Failure = await steps.Wait(start)
+    return raise_if_failure(outcome), started[0].commit_result
+
+
+def _require_commit_possible(session: Session, key: Key) -> None:
+    if not session.store.serves:
+        raise Failed(NOT_SERVING)
+    require_writable(session.store, [key])
+
+
+def _run_serially[S: Session, T](body: Callable[[S], Operation[T]], session: S) -> Operation[T]:
+    if session.workspace is not None:
+        session.workspace.must_be_serial = True
+    return body(session)
 
 
 class _KeyTransaction(CommitGroup):
     workspace_class = KeyWorkspace
     access = Access.UPDATE
     """That of the first transaction. The others have joined it while it waited for the key."""
+    operation = 0
+    commit_result: PutResult
     _needs_replicas = False
     """True if fallbacks alone cannot serve the latest commit."""
 
@@ -98,6 +143,7 @@ class _KeyTransaction(CommitGroup):
                 fetch.bucket,
                 fetch.key,
                 changes_of(workspace.writes()[0]),
+                forward_id=self.operation,
                 token=fetch.token,
                 hold_ms=hold_ms,
                 read=state_of(found),
@@ -109,6 +155,7 @@ class _KeyTransaction(CommitGroup):
             # The first change is only a guard.
             result = await (sent if len(commit.changes) > 1 else _await_read(sent))
             if result.done:
+                self.commit_result = result
                 self._attempts.publish_effects(workspace)
                 return outcomes
             assert result.before is not None, "the coordinator refuses with the key's value"

@@ -59,10 +59,10 @@ async def put(session: Session, request: PutRequest) -> PutResult:
         found = await session.get((request.bucket, request.key))
         request = with_expiry(request, found.own_expiry_ms, session.now_ms())
     write = await _convert_to_changes(session, request, session.now_ms(), is_consensus_key)
-    if not _may_undo_writes(request):
+    if not may_undo_writes(request):
         return await session.put(write)
     found = await _read_before_retry(session, request)
-    if not _is_untouched(session, request, found, is_consensus_key):
+    if not is_untouched(session, request, found, is_consensus_key):
         if await _has_grown_from(session, request, found, write):
             # The writer has not seen the other members, so its context must not cover them.
             return PutResult(Context({}, found.context.time, found.context.key_hash), 1)
@@ -91,7 +91,7 @@ async def may_repeat_element_write(
         return True
     if held:  # Writes of other elements do not matter. An absent element has no time, so the key's time counts.
         found = replace(found, context=replace(found.context, time=max([one.time for one in held])))
-    return _is_untouched(session, retry, found, session.is_consensus_key(key))
+    return is_untouched(session, retry, found, session.is_consensus_key(key))
 
 
 async def _convert_to_changes(
@@ -100,7 +100,7 @@ async def _convert_to_changes(
     return await slices.run_in_steps(session, as_typed_put(request, now_ms, is_consensus_key))
 
 
-def _may_undo_writes(request: PutRequest) -> bool:
+def may_undo_writes(request: PutRequest) -> bool:
     """True if `request` is a retry that could overwrite what other clients have written since its first attempt."""
     if not (request.repeated and request.operation) or request.age_ms == FIRST_ATTEMPT:
         return False
@@ -118,7 +118,7 @@ async def _read_before_retry(session: Session, request: WriteEnvelope) -> GetRes
         raise Failed(error.failure.after("an earlier attempt may have been done, and the key cannot be read")) from None
 
 
-def _is_untouched(session: Session, request: WriteEnvelope, found: GetResult, is_consensus_key: bool) -> bool:
+def is_untouched(session: Session, request: WriteEnvelope, found: GetResult, is_consensus_key: bool) -> bool:
     """True if nothing has written the key since the first attempt. Raises `Failed` if that cannot be checked, because
     another region is unreachable."""
     bounds = session.database.store.history_bounds(request.bucket, request.key)

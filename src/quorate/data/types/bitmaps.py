@@ -13,12 +13,13 @@ from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
+from quorate.data.transactions.one_key import exclusively
 from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import BUCKET
 from quorate.data.types import strings
 from quorate.values.requests import PutRequest
 
-BITS_ERROR_PREFIX: Final = "changes of bits need"
+BITOP_NEEDS: Final = "BITOP into one of its sources needs"
 _CHUNK_BYTES: Final = 1 << 20
 """How many bytes are scanned between two pauses."""
 _FIRST_SEARCH_BITS: Final = 1_024
@@ -107,7 +108,6 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     if size > most:
         limit = f"a value has at most {8 * most} bits. {VALUE_TOO_LARGE_ADVICE}"
         raise CodedError(f"bit offset is not an integer or out of range: {limit}", Code.VALUE_TOO_LARGE)
-    require_no_conflicts(session.store, [key], BITS_ERROR_PREFIX)
 
     async def change(inside: Session) -> list[int | None]:
         value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
@@ -118,7 +118,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
         await strings.edit(inside, key, lambda _: bytes(value), creates=True, rewrites=restarts_ttl)
         return results
 
-    return await atomically(session, [key], change)
+    return await exclusively(session, key, lambda inside: atomically(inside, [key], change))
 
 
 async def _uses_bucket_ttl(session: Session, key: Key) -> bool:
@@ -161,7 +161,7 @@ async def combine(
     """Store in `target` the AND, OR or XOR of the sources. If `operation` is None, store the NOT of the single source.
     Returns the result's size in bytes."""
     if target in sources:
-        require_no_conflicts(session.store, [target], BITS_ERROR_PREFIX)
+        require_no_conflicts(session.store, [target], BITOP_NEEDS)
     # For a repeated source, all that matters is whether its count is odd or even. So apply it once or twice.
     times = {key: 2 - count % 2 for key, count in Counter(sources).items()}
 

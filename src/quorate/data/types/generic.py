@@ -10,7 +10,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code
 from quorate.data import moves, paged_reads, slices
 from quorate.data.built_trees import CollectionCopy, begin_copy, builder_to_copy
-from quorate.data.keys import Key, require_field_ttls, require_no_conflicts, require_streams
+from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions import many_keys
 from quorate.data.transactions.runner import atomically_if_possible
@@ -210,8 +210,6 @@ async def create(session: Session, request: DataWrite) -> bool:
 
 async def rename(session: Session, source: Key, target: Key, overwrite: bool = True) -> bool:
     """Rename a key. Returns False if the target exists and must not be overwritten."""
-    if not overwrite:
-        require_no_conflicts(session.store, [target, source])
     return await _run_copy_or_rename(
         session, source, target, overwrite, _rename, partial(moves.run, session, source, target, moves.RENAME_NEEDS)
     )

@@ -5,12 +5,14 @@ from typing import Any, NamedTuple, cast
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, SHORT_NAME_BYTES_MAX
 from quorate.data import slices
-from quorate.data.keys import FIELD_TTLS_NEED, Key, require_no_conflicts
+from quorate.data.keys import Key
 from quorate.data.session import Operation, Session
+from quorate.data.transactions.one_key import exclusively
 from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import BUCKET, NEVER
 from quorate.data.types import elements
 from quorate.data.workspaces.operations import chain, then
+from quorate.dynamo.requests import Outcome
 from quorate.storage.element_types import Elements
 from quorate.values.elements.changes import ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import HASH, value_of, values
@@ -49,12 +51,9 @@ async def get_with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> F
     return found
 
 
-async def edit[T](
-    session: Session, key: Key, names: Sequence[bytes], editor: Editor[T], feature: str = FIELD_TTLS_NEED
-) -> list[T]:
+async def edit[T](session: Session, key: Key, names: Sequence[bytes], editor: Editor[T]) -> list[T]:
     """Atomically read the fields `names`, let `editor` change them, and store the changes. Returns what `editor`
     yields."""
-    require_no_conflicts(session.store, [key], feature)
 
     async def body(inside: Session) -> list[T]:
         before = await get_with_ttls(inside, key, names)
@@ -67,7 +66,7 @@ async def edit[T](
             await elements.change(inside, key, changes)
         return results
 
-    return await atomically(session, [key], body)
+    return await exclusively(session, key, lambda inside: atomically(inside, [key], body))
 
 
 def _change_for_field(name: bytes, field: Field | None) -> Change:
@@ -93,8 +92,10 @@ def make_assign_request(key: Key, field: bytes, value: bytes) -> ChangeElements 
 
 
 async def assign_if_absent(session: Session, key: Key, field: bytes, value: bytes) -> bool:
-    require_no_conflicts(session.store, [key])
-    return ADDED in await elements.assign(session, key, HASH, [(field, value)], IF_ABSENT)
+    def assign_field(inside: Session) -> Operation[tuple[Outcome, ...]]:
+        return elements.assign(inside, key, HASH, [(field, value)], IF_ABSENT)
+
+    return ADDED in await exclusively(session, key, assign_field)
 
 
 def add(session: Session, key: Key, field: bytes, amount: float, expiry_ms: int = BUCKET) -> Operation[int | bytes]:

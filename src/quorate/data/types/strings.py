@@ -1,7 +1,7 @@
 """Strings. A command that needs a single value takes the latest sibling, or refuses (`values.versions.conflicts`).
 
-Conditions need a `conflicts=none` bucket, because elsewhere two concurrent writers could both succeed. In an
-always-writable bucket, the key's coordinator applies APPEND, SETRANGE and KEEPTTL in one step.
+In an always-writable bucket, a write with a condition is a key transaction, and the key's coordinator applies APPEND,
+SETRANGE and KEEPTTL in one step.
 """
 
 from collections import Counter
@@ -19,6 +19,7 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions import many_keys
+from quorate.data.transactions.one_key import exclusively
 from quorate.data.transactions.runner import atomically, read_modify_write
 from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.data.types import elements
@@ -41,6 +42,7 @@ from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.values.requests import ChangeElements, PutRequest
 from quorate.values.versions.conflicts import must_be_merged, siblings_error
 
+MSETNX_NEEDS: Final = "MSETNX of several keys needs"
 _GETDEL_ATTEMPTS_MAX: Final = 10
 """The most attempts that GETDEL makes if other clients keep taking the value first."""
 
@@ -109,8 +111,10 @@ async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
 
 def put(session: Session, key: Key, value: bytes, ttl_ms: int = BUCKET, condition: int = ALWAYS) -> Operation[bool]:
     """Replace whatever the key holds. Returns whether the `condition`, `IF_ABSENT` or `IF_PRESENT`, was met."""
-    _check_write_allowed(session, key, value, condition != ALWAYS)
-    return then(session.put(PutRequest(*key, value, ttl_ms=ttl_ms, condition=condition)), lambda result: result.done)
+    session.database.check_value(value)
+    request = PutRequest(*key, value, ttl_ms=ttl_ms, condition=condition)
+    sent = exclusively(session, key, lambda inside: inside.put(request)) if condition else session.put(request)
+    return then(sent, lambda result: result.done)
 
 
 async def put_many(session: Session, values: Mapping[Key, bytes]) -> None:
@@ -124,7 +128,7 @@ async def put_many_if_absent(session: Session, values: Mapping[Key, bytes]) -> b
     """Write all keys, or none if any exists. Returns whether it has written."""
     if len(values) == 1:
         return await put(session, *next(iter(values.items())), condition=IF_ABSENT)
-    require_no_conflicts(session.store, values)
+    require_no_conflicts(session.store, values, MSETNX_NEEDS)
 
     async def put_if_all_absent(session: Session) -> bool:
         if any([(await session.get(key)).found for key in values]):
@@ -138,8 +142,9 @@ async def put_many_if_absent(session: Session, values: Mapping[Key, bytes]) -> b
 async def exchange(
     session: Session, key: Key, value: bytes | None, expiry_ms: int = BUCKET, condition: int = ALWAYS
 ) -> bytes | None:
-    """Replace the string, or delete it if `value` is None. Returns the old value, even if the condition is not met."""
-    _check_write_allowed(session, key, value or b"", condition != ALWAYS)
+    """Replace the string, or delete it if `value` is None. Returns the old value, even if the condition is not met.
+    With a condition, it must run `exclusively`."""
+    session.database.check_value(value or b"")
     changes = [Change(EXCHANGE, b"", value)]
     if expiry_ms != BUCKET:
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
@@ -171,9 +176,15 @@ class SetOptions(NamedTuple):
         return self.expiry_ms or expiry_after(self.ttl_ms, now_ms)
 
 
-async def put_with_options(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
+def put_with_options(session: Session, key: Key, value: bytes, options: SetOptions) -> Operation[bool | bytes | None]:
     """Run SET with options. Returns the old value if the options ask for it, or else whether the value was written."""
-    _check_write_allowed(session, key, value, options.condition != ALWAYS or options.test is not None)
+    session.database.check_value(value)
+    if options.condition == ALWAYS and options.test is None:
+        return _put_with_options(session, key, value, options)
+    return exclusively(session, key, lambda inside: _put_with_options(inside, key, value, options))
+
+
+async def _put_with_options(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
     if options.keep_ttl and session.coordinates_edits(key):
         require(session.account, Need.READ, key[0])
         changes = (*(() if options.get else DELETE), Change(EXCHANGE, b"", value), KEEP_EXPIRY_CHANGE)
@@ -203,9 +214,12 @@ async def _put_after_read(session: Session, key: Key, value: bytes, options: Set
     return (await session.put(string_put(key, value, "", expiry_ms, now_ms))).done
 
 
+def delete_if(session: Session, key: Key, test: ValueCondition) -> Operation[bool]:
+    return exclusively(session, key, lambda inside: _delete_after_read(inside, key, test))
+
+
 @read_modify_write
-async def delete_if(session: Session, key: Key, test: ValueCondition) -> bool:
-    require_no_conflicts(session.store, [key])
+async def _delete_after_read(session: Session, key: Key, test: ValueCondition) -> bool:
     old = await get(session, key)
     if old is None or not test(old):
         return False
@@ -263,9 +277,3 @@ async def edit(
             content_type = ""  # An edited number is unlikely to be valid JSON, so drop its content type.
         await session.put(string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), found.context))
     return len(value)
-
-
-def _check_write_allowed(session: Session, key: Key, value: bytes, conditional: bool) -> None:
-    session.database.check_value(value)
-    if conditional:
-        require_no_conflicts(session.store, [key])

@@ -76,7 +76,7 @@ class KeyWorkspace(Workspace):
         """The changes of members, of the counter and of the TTL, since the `replacement`."""
 
     def need(self) -> CommitNeed:
-        return CommitNeed.FIRST_REGION if self.has_run_script else self._need
+        return CommitNeed.FIRST_REGION if self.must_be_serial else self._need
 
     def as_overwrite(self) -> DataWrite | None:
         """Return an ordinary put with the transaction's effect, if no reply depends on what the key held. Otherwise

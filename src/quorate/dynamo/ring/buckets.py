@@ -138,7 +138,7 @@ _DECLARED: Final = (
         "choice",
         label="Conflicts",
         help="`siblings` keeps all concurrent values, and `lww` the latest. With `none`, a majority decides each "
-        "write, for conditions, locks and scripts.",
+        "write, for lists, streams and transactions.",
         default="`siblings`",
         restore_group="behaviour",
         choices=get_args(Conflicts),

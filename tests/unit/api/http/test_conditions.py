@@ -7,19 +7,31 @@ import pytest
 from tests.support.protocols.http_session import KEY, Session, run
 
 
-def test_a_conditional_write_needs_a_conflicts_none_bucket() -> None:
+def test_only_a_put_or_delete_of_a_key_takes_a_condition() -> None:
     async def story(http: Session) -> None:
-        context = (await http.put()).headers["Quorate-Context"]
-        writes = len(http.store.requests)
-        for headers in ({"If-None-Match": "*"}, {"If-Match": "*"}, {"If-Match": f'"{context}"'}):
-            for method in ("PUT", "DELETE"):
-                reply = await http.ask(method, KEY, b"eggs" if method == "PUT" else None, headers)
-                assert (reply.status, reply.json()["outcome"]) == (400, "not done")
-                assert "quorate bucket set carts conflicts=none" in reply.json()["detail"]
         for path in (f"{KEY}/cells/milk", KEY):
             reply = await http.ask("PUT" if "cells" in path else "POST", path, b"1", {"If-None-Match": "*"})
             assert reply.json()["type"] == "urn:quorate:problem:no-compare-and-set"
-        assert len(http.store.requests) == writes
+        assert not http.store.requests
+
+    run(story)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_an_always_writable_bucket_accepts_the_tags_of_reads_and_of_conditional_writes(conflicts: str) -> None:
+    async def story(http: Session) -> None:
+        http.store.admin.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
+        assert (await http.put(If_Match="*")).status == 412
+        written = (await http.put(If_None_Match="*")).headers["ETag"]
+        read = (await http.get()).headers["ETag"]
+        assert (await http.put(body=b"eggs", If_Match=read)).status == 204
+        for headers in ({"If-Match": read}, {"If-Match": written}, {"If-None-Match": "*"}):
+            for method in ("PUT", "DELETE"):
+                refused = await http.ask(method, KEY, b"tea" if method == "PUT" else None, headers)
+                assert (refused.status, [one["value"] for one in refused.json()["siblings"]]) == (412, ["eggs"])
+        written = (await http.put(body=b"tea", If_Match="*")).headers["ETag"]
+        assert (await http.ask("DELETE", KEY, headers={"If-Match": written})).status == 204
+        assert (await http.get()).status == 404
 
     run(story)
 

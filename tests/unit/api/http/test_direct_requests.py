@@ -122,6 +122,7 @@ def record_run(seed, password, is_direct, caplog):
     async def story(http: Session) -> None:
         prepare_server(http)
         http.server._id_prefix = "0" * 8  # A response record has its attempt's id.
+        http.server.database.random = random.Random(seed).random  # A condition draws a token.
         rng, connection, latest = random.Random(seed), None, {"tag": '"x"', "context": "x"}
         for _ in range(150):
             request = generate_request(rng, password is not None, latest)

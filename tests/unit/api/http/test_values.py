@@ -306,9 +306,7 @@ def test_request_parameters_are_passed_to_the_store() -> None:
         ({"Quorate-Operation": "x", "Quorate-Retry-Age": "-1"}, 400),
         ({"Content-Type": "x" * 128}, 400),
         ({"Content-Encoding": "gzip"}, 415),
-        ({"If-Match": '"x"'}, 400),
-        ({"If-None-Match": "*"}, 400),
-        ({"If-Unmodified-Since": "Tue, 14 Nov 2023 22:13:20 GMT"}, 400),
+        ({"If-Match": "x"}, 400),
     ],
 )
 def test_bad_headers_of_a_put_are_refused(headers: dict[str, str], status: int) -> None:

@@ -31,15 +31,10 @@ def test_changes_of_a_large_bitmap_send_it_only_once_to_each_follower() -> None:
     assert sum(sent) < 2.5 * 1_200_000
 
 
-def test_an_always_writable_bucket_refuses_bitmap_commands_that_could_lose_a_bit() -> None:
+def test_an_always_writable_bucket_refuses_bitop_into_one_of_its_sources() -> None:
     client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     client.call("SET", "bits", b"\x0f")
-    for command in (
-        ("SETBIT", "bits", 0, 1),
-        ("BITFIELD", "bits", "SET", "u1", 0, 1),
-        ("BITOP", "NOT", "bits", "bits"),
-    ):
-        assert "conflicts=none" in client.call(*command)
+    assert "conflicts=none" in client.call("BITOP", "OR", "bits", "bits", "other")
     assert client.together(("BITOP", "NOT", "other", "bits"), ("BITPOS", "other", 0)) == [1, 4]
 
 

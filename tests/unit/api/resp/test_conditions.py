@@ -209,20 +209,8 @@ def test_conditional_commands_compare_by_value_or_by_digest() -> None:
     assert "cannot be combined" in session.error("SET", "k", "v", "NX", "IFEQ", "x")
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        ["SET", "b:k", "v", "NX"],
-        ["SET", "b:k", "v", "XX", "KEEPTTL", "GET"],
-        ["SET", "b:k", "v", "IFEQ", "x"],
-        ["SETNX", "b:k", "v"],
-        ["MSETNX", "b:k", "v"],
-        ["HSETNX", "b:k", "f", "v"],
-        ["DELEX", "b:k", "IFEQ", "x"],
-        ["RENAMENX", "k", "b:k"],
-    ],
-)
-def test_an_always_writable_bucket_refuses_conditional_commands(arguments: list[str]) -> None:
+@pytest.mark.parametrize("arguments", [["MSETNX", "b:k", "v", "b:j", "v"], ["RENAMENX", "b:j", "b:k"]])
+def test_an_always_writable_bucket_refuses_conditions_on_several_keys(arguments: list[str]) -> None:
     session = Session()
     assert "quorate bucket set b conflicts=none" in session.error(*arguments)
     assert session.store.requests == []

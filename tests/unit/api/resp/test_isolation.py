@@ -160,11 +160,9 @@ def test_adding_and_then_removing_an_element_counts_as_a_write_for_watch(
     [
         ("WATCH", "k"),
         ("EVAL", "return 1", 2, "k", "l"),
-        ("SET", "k", 1, "NX"),
-        ("HSETNX", "k", "a", 1),
+        ("MSETNX", "k", 1, "l", 1),
         ("RPUSH", "k", 1),
         ("BLPOP", "k", 1),
-        ("KV.PUT", "k", 1, "IF", "ABSENT"),
     ],
 )
 def test_an_unready_node_replies_unavailable_rather_than_blaming_the_bucket(

@@ -25,7 +25,7 @@ def random_command(rng: Random, number: int) -> tuple[str, ...]:
             ("SET", key, value),
             ("SET", key, value),
             ("SET", key, value, "EX", "100"),
-            ("SET", key, value, "NX"),  # The node refuses this command.
+            ("LPUSH", key, value),  # The node refuses this command.
             ("SET", key, value, "get"),
             ("SETEX", key, "200", value),
             ("GETSET", key, value),
@@ -160,7 +160,7 @@ def test_two_set_commands_merged_into_one_write_both_get_its_error() -> None:
 def test_a_long_chain_of_immediately_answered_commands_completes() -> None:
     session = Session()
     session.store.mode = "held"
-    refused = command("SET", "k", "v", "NX")
+    refused = command("SET", "k", "v", "NO")
     session.receive((command("SET", "k", "v") + command("GET", "k")) * 300 + refused * 400)
     session.store.mode = "at once"
     session.store.release()

@@ -140,10 +140,6 @@ def test_a_delete_removes_all_values_unless_it_has_a_context() -> None:
         (["KV.PUT", "k", "v", "CTX", "A" * 9000], "malformed context"),
         (["KV.PUT", "k", "v", "IF", "MAYBE"], "ABSENT, PRESENT or a context after IF: malformed"),
         (["KV.PUT", "k", "v", "IF", "ABSENT", "CTX", ""], "give either CTX or IF, not both"),
-        (
-            ["KV.PUT", "k", "[]", "TYPE", "application/vnd.quorate.set+json", "IF", "ABSENT", "OP", "a"],
-            "both a condition and an operation id",
-        ),
         (["KV.PUT", "k", "v", "TTL", "-1"], "TTL (seconds) must be from 0"),
         (["KV.PUT", "k", "v", "TYPE", "a\r\nb"], "TYPE must be printable ASCII"),
         (["KV.PUT", "k", "v", "TYPE", "é"], "TYPE must be printable ASCII"),
@@ -257,3 +253,10 @@ def test_repair_can_be_started_and_queried() -> None:
     assert session.store.repaired == [b"carts", b""]
     for bad in (["KV.REPAIR", "STOP"], ["KV.REPAIR", "STATUS", "carts"], ["KV.REPAIR", "START", "a:b"]):
         assert str(session.call(*bad)).startswith("ERR ")
+
+
+def test_a_conflicts_none_bucket_refuses_a_collection_with_a_condition_and_an_operation_id() -> None:
+    session = Session()
+    session.call("KV.BUCKET", "b", "conflicts=none")
+    error = session.error("KV.PUT", "b:k", "[]", "TYPE", "application/vnd.quorate.set+json", "IF", "ABSENT", "OP", "a")
+    assert "both a condition and an operation id" in error

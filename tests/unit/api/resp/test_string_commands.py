@@ -156,9 +156,7 @@ def test_set_with_keepttl_keeps_the_existing_ttl() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["SET", "k", "v", "NX"], "conditions need a conflicts=none bucket"),
-        (["SET", "k", "v", "EX", "1", "xx"], "quorate bucket set default conflicts=none"),
-        (["SET", "k", "v", "IFEQ", "w"], "quorate bucket set default conflicts=none"),
+        (["MSETNX", "k", "v", "l", "w"], "quorate bucket set default conflicts=none"),
         (["SET", "k", "v", "EX", "0"], "invalid expire time"),
         (["SET", "k", "v", "EX", "1", "PX", "1"], "options EX and PX cannot be combined"),
         (["SET", "k", "v", "FOO"], "unknown option 'FOO'"),

@@ -1,14 +1,16 @@
-"""Conditional writes (RFC 9110, §13), which only `conflicts=none` buckets support.
+"""Conditional writes (RFC 9110, §13).
 
-In such a bucket, a value's entity tag is a context in quotes (`condition_tag`). The store checks one condition for each
-write: present, absent or unchanged. HTTP allows more complex conditions, so the first attempt uses a store condition
-that is at least as strict as the request's. If that fails, the HTTP conditions are evaluated on the value that the
-store returns, and the next attempt requires that value to be unchanged.
+The store checks one condition for each write: present, absent or unchanged. HTTP allows more complex conditions, so the
+first attempt uses a store condition that is at least as strict as the request's. If that fails, the HTTP conditions are
+evaluated on the value that the store returns, and the next attempt requires that value to be unchanged.
+
+The entity tag of a write, and that of a read in a `conflicts=none` bucket, is a context in quotes (`condition_tag`).
+Other tags must be compared with a read first.
 
 A write whose conditions are not met gets a 412 with the current value, which saves the client a read.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from aiohttp import web
@@ -16,16 +18,16 @@ from multidict import CIMultiDict
 
 from quorate.api.http.bodies import send
 from quorate.api.http.call import Call
-from quorate.api.http.handlers.siblings import condition_tag, documents_of, header_token
+from quorate.api.http.handlers.siblings import condition_tag, documents_of, header_token, tag_of_read
 from quorate.api.http.preconditions import Tags, is_unchanged
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded
 from quorate.base.errors import CallerError
 from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.dynamo.ring.buckets import needs_consensus_message
-from quorate.dynamo.versions.record import Context
+from quorate.dynamo.versions.record import Context, Sibling
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
+from quorate.values.requests import NO_VERSION
 from quorate.values.versions.context_tokens import decode_context
 
 CONDITION_HEADERS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
@@ -39,9 +41,6 @@ def is_conditional(call: Call) -> bool:
         return False
     if "Quorate-Context" in options:
         _refuse_condition("send either Quorate-Context or an If-… condition, not both")
-    # A node that is not serving yet cannot check the bucket's properties. Its write fails as "unavailable" instead.
-    if not call.supports_conditions and call.store.serves:
-        _refuse_condition(needs_consensus_message(call.path["bucket"]))
     if all(name in options for name in ("If-Match", "If-None-Match", "Quorate-Operation")):
         _refuse_condition("with Quorate-Operation, send either If-Match or If-None-Match, not both")
     return True
@@ -65,6 +64,9 @@ async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaita
     if result is None:
         found = await call.perform(lambda session: typed_reads.get_whole(session, call.key))
         result = PutResult(found.context, 0, done=False, before=found)
+        if not (call.uses_consensus or _preconditions_hold(call, found)):
+            # The read may lack a majority, or show this request's own earlier attempt. A write finds out both.
+            result = await write(IF_UNCHANGED, Context(NO_VERSION))
     for _ in range(ATTEMPTS_MAX):
         if result.done or result.before is None or not _preconditions_hold(call, result.before):
             return result
@@ -96,11 +98,18 @@ async def _write_if_match(
 
 def _preconditions_hold(call: Call, found: GetResult) -> bool:
     options, siblings = call.options, siblings_of(found)
-    tag = condition_tag(call, found.context, header_token(call, found.context)) if siblings else None
+    tags = _tags_of(call, found.context, siblings) if siblings else [None]
     modified_ms = max([sibling.time >> 16 for sibling in siblings], default=0)
-    if not is_unchanged(options.get("If-Match"), options.get("If-Unmodified-Since"), tag, modified_ms):
+    match, since_s = options.get("If-Match"), options.get("If-Unmodified-Since")
+    if not any(is_unchanged(match, since_s, tag, modified_ms) for tag in tags):
         return False
-    return not options.get("If-None-Match", Tags()).match_weakly(tag)
+    return not any(map(options.get("If-None-Match", Tags()).match_weakly, tags))
+
+
+def _tags_of(call: Call, context: Context, siblings: list[Sibling]) -> Sequence[str | None]:
+    """The entity tags that a read and a write have given these values."""
+    token = header_token(call, context)
+    return [tag_of_read(call, context, token, siblings), condition_tag(call, context, token)]
 
 
 def refuse_ignored_fields(call: Call) -> None:

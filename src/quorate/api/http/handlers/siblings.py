@@ -2,7 +2,7 @@
 
 The entity tag is strong. It is a hash of the context, of the version ids (dots) of the unexpired siblings (expiry does
 not change the context), and of the response's format. A multipart boundary is derived from the tag, so equal tags mean
-equal bytes. In a `conflicts=none` bucket the tag is the context itself, so that writes can use it as a condition
+equal bytes. In a `conflicts=none` bucket the tag is the context itself, which saves a conditional write a read
 (`conditions`).
 
 Values are untrusted, and are served from the dashboard's origin. So browsers are told to sandbox them, and not to guess
@@ -50,7 +50,7 @@ def header_token(call: Call, context: Context) -> str:
     """Encode a context for a response's headers. Only the totals of counters can make it too long for a proxy."""
     if not context.marks:
         return encode_context(context)
-    if call.supports_conditions:  # All hosts must agree on the ETag (`condition_tag`). A condition needs no totals.
+    if call.uses_consensus:  # All hosts must agree on the ETag (`condition_tag`). A condition needs no totals.
         return encode_context(context, _HEADER_TOKENS_BYTES_MAX // 2)
     return encode_compressed_context(context, _HEADER_TOKENS_BYTES_MAX)
 
@@ -59,6 +59,17 @@ def condition_tag(call: Call, context: Context, token: str) -> str:
     """The entity tag of a value in a `conflicts=none` bucket, whose `header_token` is `token`. It is the context
     without its expiry, so that all releases compute the same tag."""
     return token if context.own_expiry_ms < 0 else header_token(call, replace(context, own_expiry_ms=-1))
+
+
+def tag_of_read(call: Call, context: Context, token: str, siblings: list[Sibling]) -> str:
+    """The entity tag with which a GET returns these values."""
+    if len(siblings) == 1 and call.uses_consensus:
+        return condition_tag(call, context, token)
+    return _entity_tag(context, token, siblings, _is_multipart(call, siblings))
+
+
+def _is_multipart(call: Call, siblings: list[Sibling]) -> bool:
+    return len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
 
 
 async def respond_to_get(call: Call, result: GetResult) -> Response:
@@ -70,11 +81,7 @@ async def respond_to_get(call: Call, result: GetResult) -> Response:
         if result.context.clock:
             detail = "the key was deleted, or its value has expired"
         raise Problem("not-found", detail, {"Quorate-Context": token}, context=token)
-    multipart = len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
-    if len(siblings) == 1 and call.supports_conditions:
-        tag = condition_tag(call, result.context, token)
-    else:
-        tag = _entity_tag(result.context, token, siblings, multipart)
+    tag = tag_of_read(call, result.context, token, siblings)
     headers = VALUE_SECURITY_HEADERS.copy()
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'
@@ -95,7 +102,7 @@ async def respond_to_get(call: Call, result: GetResult) -> Response:
     if len(siblings) == 1:
         headers["Content-Type"] = siblings[0].content_type.strip() or CONTENT_TYPE_DEFAULT
         return await _send_value(call, headers, siblings[0].value)
-    if multipart:
+    if _is_multipart(call, siblings):
         boundary = boundary_of(tag, siblings)
         headers["Content-Type"] = f"{MULTIPART_TYPE}; boundary={boundary}"
         return await send(call, 300, headers, multipart_body(siblings, boundary))

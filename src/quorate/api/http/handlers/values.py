@@ -3,8 +3,8 @@
 A write without a context replaces all of the key's values. A write with a context replaces only those that the context
 covers, so with an empty context it adds a sibling. It keeps their TTL, unless it names one.
 
-Writes can have conditions in `conflicts=none` buckets (`conditions`). If-Modified-Since is ignored, because two values
-can be written in one second, and a cache would keep the first.
+Writes can have conditions (`conditions`). If-Modified-Since is ignored, because two values can be written in one
+second, and a cache would keep the first.
 """
 
 import secrets
@@ -24,7 +24,7 @@ from quorate.base.byte_scans import is_object_or_array
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
 from quorate.data.ttls import BUCKET, inherits_ttl, with_seen_expiry
-from quorate.data.typed import typed_puts, typed_reads
+from quorate.data.typed import conditional_puts, typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.requests import PutResult
@@ -93,6 +93,8 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
         put = with_seen_expiry(put, call.server.clock)
         if put.operation and "Quorate-Retry-Age" in call.options:
             put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
+        if condition and not call.uses_consensus:
+            return await call.perform(lambda session: conditional_puts.put(session, put))
         return await call.perform(lambda session: (_put_typed if typed else typed_reads.put)(session, put))
 
     if conditional:
@@ -110,6 +112,6 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
             pass
     token = header_token(call, result.context)
     headers = {"Quorate-Context": token}
-    if call.supports_conditions and not (request.delete or typed):
+    if (conditional or call.uses_consensus) and not (request.delete or typed):
         headers["ETag"] = f'"{condition_tag(call, result.context, token)}"'
     return ShortResponse(204, headers)

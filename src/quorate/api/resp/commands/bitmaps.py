@@ -10,12 +10,12 @@ from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import READ, USUAL_ARGUMENTS_MAX, WRITE
 from quorate.api.resp.options import parse_int64
-from quorate.api.resp.traits import has_option, if_in_place, only_if
+from quorate.api.resp.traits import has_option, if_in_place
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.events import writes
 from quorate.data.types import bitmaps
-from quorate.data.types.bitmaps import BITS_ERROR_PREFIX, BitRange, Field
+from quorate.data.types.bitmaps import BITOP_NEEDS, BitRange, Field
 
 _GROUP: Final = "bitmap"
 _BIT_OFFSET_MAX: Final = (1 << 32) - 1
@@ -136,7 +136,6 @@ COMMANDS = [
         "Set or clear one bit of a value",
         WRITE,
         _GROUP,
-        consensus=BITS_ERROR_PREFIX,
         events=writes("$", b"setbit"),
         grows=True,
         example="$s 1 0",
@@ -153,7 +152,7 @@ COMMANDS = [
         _GROUP,
         (2, -1, 1),
         sources=slice(1, None),
-        consensus=if_in_place(BITS_ERROR_PREFIX),
+        consensus=if_in_place(BITOP_NEEDS),
         grows=True,
         example="NOT $to $s",
     ),
@@ -165,7 +164,6 @@ COMMANDS = [
         "Read and change integers in a value",
         WRITE,
         _GROUP,
-        consensus=only_if(_changes_bits, BITS_ERROR_PREFIX),
         writes_if=_changes_bits,
         events=writes("$", b"setbit"),
         example="$s SET u8 0 1",

@@ -13,7 +13,7 @@ from quorate.api.resp.traits import for_target, if_keys_differ
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.events import RENAMES, stores, writes
-from quorate.data.keys import CONDITIONS_NEED, Key
+from quorate.data.keys import Key
 from quorate.data.moves import RENAME_NEEDS
 from quorate.data.session import Operation
 from quorate.data.transactions.overwrites import Step, delete_step
@@ -280,7 +280,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         (1, 2, 1),
-        consensus=CONDITIONS_NEED,
+        consensus=if_keys_differ(RENAME_NEEDS),
         events=RENAMES,
         example="$h $to",
     ),

@@ -20,10 +20,10 @@ from quorate.api.resp.commands.collections import (
 from quorate.api.resp.commands.expiry import UNIT_MS_BY_OPTION, invalid_ttl_message
 from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options
 from quorate.api.resp.traffic.pipeline import REMOVES_FIELDS, SETS_FIELDS
-from quorate.api.resp.traits import Pops
+from quorate.api.resp.traits import Pops, only_if
 from quorate.base.errors import CallerError
 from quorate.data.events import BY_TYPE, Events, removes, writes
-from quorate.data.keys import CONDITIONS_NEED, FIELD_TTLS_NEED
+from quorate.data.keys import FIELD_TTLS_NEED, require_field_ttls
 from quorate.data.session import Operation
 from quorate.data.ttls import NEVER
 from quorate.data.types import elements, hashes
@@ -158,7 +158,7 @@ def _make_hexpire_command(unit: bytes) -> DataCommand:
                 else:
                     yield _NOT_MET
 
-        results = await hashes.edit(call, call.key(arguments[1]), names, editor)
+        results = await _edit_ttls(call, arguments[1], names, editor)
         return await long_replies.array(call, results, replies.integer)
 
     return run
@@ -174,8 +174,14 @@ async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
             else:
                 yield _NO_TTL if name in fields else _ABSENT
 
-    results = await hashes.edit(call, call.key(arguments[1]), names, editor)
+    results = await _edit_ttls(call, arguments[1], names, editor)
     return await long_replies.array(call, results, replies.integer)
+
+
+def _edit_ttls[T](call: Call, name: bytes, fields: list[bytes], editor: hashes.Editor[T]) -> Operation[list[T]]:
+    key = call.key(name)
+    require_field_ttls(call.store, key)
+    return hashes.edit(call, key, fields, editor)
 
 
 def _field_ttl_command(unit: bytes) -> DataCommand:
@@ -206,7 +212,7 @@ async def hgetex(call: Call, arguments: list[bytes]) -> bytes:
                 _set_field_unless_expired(fields, name, field.value, expiry_ms, now_ms)
             yield None if field is None else field.value
 
-    return await _encode_values(call, await hashes.edit(call, call.key(arguments[1]), names, editor))
+    return await _encode_values(call, await _edit_ttls(call, arguments[1], names, editor))
 
 
 async def hgetdel(call: Call, arguments: list[bytes]) -> bytes:
@@ -215,7 +221,7 @@ async def hgetdel(call: Call, arguments: list[bytes]) -> bytes:
     def editor(fields: Fields, _: int) -> Iterator[bytes | None]:
         return (fields.pop(name).value if name in fields else None for name in names)
 
-    return await _encode_values(call, await hashes.edit(call, call.key(arguments[1]), names, editor, "HGETDEL needs"))
+    return await _encode_values(call, await hashes.edit(call, call.key(arguments[1]), names, editor))
 
 
 async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
@@ -233,6 +239,8 @@ async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
             keeps = b"KEEPTTL" in options and name in fields
             yield _set_field_unless_expired(fields, name, value, fields[name].expiry_ms if keeps else expiry_ms, now_ms)
 
+    if _hsetex_has_ttl(arguments):
+        require_field_ttls(call.store, call.key(arguments[1]))
     return replies.integer(bool(await hashes.edit(call, call.key(arguments[1]), names, editor)))
 
 
@@ -248,9 +256,12 @@ def _events_of_hgetex(arguments: Sequence[bytes]) -> Events:
     return Events("h", b"hpersist", b"hdel", empties=True) if arguments[2].upper() == b"PERSIST" else _EXPIRES_FIELDS
 
 
+def _hsetex_has_ttl(arguments: Sequence[bytes]) -> bool:
+    return any(word.upper() in _EXPIRY_OPTIONS for word in arguments[2:4])
+
+
 def _events_of_hsetex(arguments: Sequence[bytes]) -> Events:
-    has_ttl = any(word.upper() in _EXPIRY_OPTIONS for word in arguments[2:4])
-    return Events("h", b"hexpire", b"hdel", first=b"hset") if has_ttl else BY_TYPE
+    return Events("h", b"hexpire", b"hdel", first=b"hset") if _hsetex_has_ttl(arguments) else BY_TYPE
 
 
 COMMANDS = [
@@ -291,7 +302,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         order=(SETS_FIELDS, slice(2, 3)),
-        consensus=CONDITIONS_NEED,
         grows=True,
         example="$h g 1",
     ),
@@ -447,7 +457,7 @@ COMMANDS = [
         "Set fields with a TTL",
         WRITE,
         _GROUP,
-        consensus=FIELD_TTLS_NEED,
+        consensus=only_if(_hsetex_has_ttl, FIELD_TTLS_NEED),
         events=_events_of_hsetex,
         example="$h FIELDS 1 f 2",
     ),
@@ -460,7 +470,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         pops=Pops.FINAL,
-        consensus="HGETDEL needs",
         example="$h FIELDS 1 f",
     ),
 ]

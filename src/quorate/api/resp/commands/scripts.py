@@ -121,7 +121,7 @@ class _ScriptRuns:
         workspace = call.workspace
         assert workspace is not None, "a script is a transaction"
         workspace.ignores_maxmemory |= self._allows_oom
-        workspace.has_run_script = True
+        workspace.must_be_serial = True
         clock = call.database.clock
         long_steps = call.database.long_steps
         # Yield between scripts, or a pipeline of short ones would stall the node. A leader already yields elsewhere.

@@ -20,11 +20,11 @@ from quorate.api.resp.commands.string_arguments import (
 )
 from quorate.api.resp.options import INTEGER_MAX, parse_finite_float, parse_int64, parse_options, split_clauses
 from quorate.api.resp.traffic.pipeline import SETS
-from quorate.api.resp.traits import Pops, has_option, lacks_option, only_if
+from quorate.api.resp.traits import Pops, if_keys_differ, lacks_option
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.events import Events, writes
-from quorate.data.keys import CONDITIONS_NEED, Key
+from quorate.data.keys import Key
 from quorate.data.session import Operation
 from quorate.data.transactions.overwrites import Step
 from quorate.data.ttls import BUCKET, TTL_MS_MAX
@@ -252,7 +252,6 @@ COMMANDS = [
         fast_path=plain.SET_PATH,
         order=(SETS, slice(0)),
         is_short=True,
-        consensus=only_if(has_option(3, b"NX", b"XX", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")),
         events=_events_of_set,
         grows=True,
         is_one_put=lacks_option(3, b"KEEPTTL", *COMPARISON_OPTIONS),
@@ -270,7 +269,6 @@ COMMANDS = [
         WRITE,
         _GROUP,
         is_short=True,
-        consensus=CONDITIONS_NEED,
         grows=True,
         is_one_put=True,
         example="$to v",
@@ -343,7 +341,7 @@ COMMANDS = [
         WRITE,
         _GROUP,
         (1, -1, 2),
-        consensus=CONDITIONS_NEED,
+        consensus=if_keys_differ(strings.MSETNX_NEEDS),
         grows=True,
         example="$to 1",
     ),
@@ -355,7 +353,6 @@ COMMANDS = [
         "Delete a key if it has the given value",
         WRITE,
         _GROUP,
-        consensus=only_if(lambda arguments: len(arguments) > 2),
         example="$s IFEQ v",
     ),
     on_key(

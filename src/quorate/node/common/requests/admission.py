@@ -88,7 +88,8 @@ def _wrong_mode_failure(put: Put[WriteRequest]) -> Failure | None:
     request = put.request
     condition = request.condition if type(request) is PutRequest else condition_of(request)
     if condition and not put.is_routed:
-        return needs_consensus_failure(request.bucket)
+        # The command has chosen this request before a conversion. It must start over, as a key transaction.
+        return Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR, code=Code.NEEDS_CONSENSUS)
     if (condition and not _is_own_delete(request)) or needs_leader(request):
         return Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)
     return None

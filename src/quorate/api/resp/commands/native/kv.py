@@ -16,7 +16,7 @@ each row has one more element: 1 if the value uses the bucket's `ttl`, and other
 released clients expect an exact number of elements. `LOCAL` reads a `conflicts=none` key from a copy in the node's
 region, which may be old.
 
-In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional, and `CTX` means `IF
+`IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional. In a `conflicts=none` bucket, `CTX` means `IF
 context`. The empty context means `ABSENT`. If the condition fails, the reply is that of KV.GET, so the client can retry
 without another read.
 """
@@ -35,7 +35,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.overload_retries import FastPathSession, PendingRead, PendingWrite
 from quorate.api.resp.replies import bulk_header
-from quorate.api.resp.traits import has_option, only_if
+from quorate.api.resp.traits import has_option
 from quorate.base.byte_scans import is_object_or_array
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -44,12 +44,12 @@ from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.base.reply_codes import ReplyCode
 from quorate.data import paged_reads
-from quorate.data.keys import CONDITIONS_NEED, Key, condition_for, condition_of_context
+from quorate.data.keys import Key, condition_for, condition_of_context
 from quorate.data.run_command import run_command
 from quorate.data.session_settings import Options
 from quorate.data.tables.protection import context_of_kept_description
 from quorate.data.ttls import TTL_MS_MAX, expiring_at, inherits_ttl, uses_bucket_ttl, with_seen_expiry
-from quorate.data.typed import typed_puts, typed_reads
+from quorate.data.typed import conditional_puts, typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed, siblings_of
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
@@ -99,6 +99,9 @@ class PendingKvPut(PendingWrite):
         # A put of a collection runs in a session, which publishes the keyspace events itself.
         if self.connection.announces and type(self.request) is PutRequest and not is_typed(self.request.content_type):
             announce_put(self, self.request, result)
+        self.on_announced(result)
+
+    def on_announced(self, result: PutResult | Failure) -> None:
         if not isinstance(result, PutResult):
             self.fill(encode_put_failure(result))
         elif result.done or result.before is None:
@@ -106,7 +109,7 @@ class PendingKvPut(PendingWrite):
         elif paged_reads.size_in_pages(result.before):
             session = FastPathSession(self)
             key = (self.request.bucket, self.request.key)
-            run_command(session, typed_reads.with_whole_before(session, key, result), self.on_result)
+            run_command(session, typed_reads.with_whole_before(session, key, result), self.on_announced)
         else:
             self.fill(encode_get_reply(result.before))
 
@@ -232,7 +235,23 @@ def with_exact_expiry(request: PutRequest, options: dict[bytes, Any], now_ms: in
     return expiring_at(request, options[b"PXAT"], now_ms)
 
 
+def _needs_key_transaction(connection: RespConnection, request: PutRequest) -> bool:
+    return bool(request.condition) and not connection.store.bucket_properties(request.bucket).uses_consensus
+
+
+def _put_in_key_transaction(connection: RespConnection, request: PutRequest) -> None:
+    pending = PendingKvPut(connection, connection.state.resp3)
+    pending.request = request
+    connection.pipeline.pending.append(pending)
+    pending.hold(len(request.value))
+    session = FastPathSession(pending, options=Options(0, request.w, request.strict, request.timeout_ms))
+    run_command(session, conditional_puts.put(session, request), pending.on_announced)
+
+
 def _put_typed(connection: RespConnection, request: PutRequest) -> None:
+    if _needs_key_transaction(connection, request):
+        _put_in_key_transaction(connection, request)
+        return
     pending = PendingKvPut(connection, connection.state.resp3)
     pending.request = request
     connection.pipeline.pending.append(pending)
@@ -318,6 +337,9 @@ def _is_conditional(connection: RespConnection, request: PutRequest) -> bool:
 
 def start_put(connection: RespConnection, request: PutRequest) -> None:
     """Send a put to the store, and reply with the new context."""
+    if request.condition and _needs_key_transaction(connection, request):
+        _put_in_key_transaction(connection, request)
+        return
     size = len(request.value)
     connection.pipeline.held_bytes += size
     if connection.announces:
@@ -385,8 +407,6 @@ _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
 
 
 def _consensus_for_put(arguments: list[bytes], keys: list[Key]) -> tuple[list[Key], str]:
-    if has_option(3, b"IF")(arguments):
-        return keys, CONDITIONS_NEED
     for argument in arguments[3:]:
         if argument in ERROR_PREFIXES_BY_MEDIA_TYPE:
             return keys, ERROR_PREFIXES_BY_MEDIA_TYPE[argument]
@@ -418,6 +438,5 @@ COMMANDS = [
         "Delete the key's value, or the versions in a context",
         WRITE,
         "kv",
-        consensus=only_if(has_option(2, b"IF")),
     ),
 ]
