@@ -47,6 +47,16 @@ def test_the_transport_refuses_to_start_on_an_address_that_cannot_be_bound(
     run(main())
 
 
+def test_a_failure_at_a_former_members_address_is_not_blamed_on_a_member(run: Callable[[Any], None]) -> None:
+    async def main() -> None:
+        *members, former = members_on_free_ports(3)
+        async with running_peers(Peer(2, members, meeting=[former.peer_address])) as log:
+            await log.until(former.peer_address)
+            assert not [line for line in log.lines if former.peer_address in line and "n1" in line]
+
+    run(main())
+
+
 @pytest.mark.sources
 def test_an_absent_peer_causes_a_warning_once_it_has_had_time_to_start(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch

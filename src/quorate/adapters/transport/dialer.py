@@ -67,7 +67,7 @@ class DialPacer:
 
 @dataclass
 class Dialer:
-    """Dials one member. Calls `on_failure(member, cause)` for each attempt that does not connect."""
+    """Dials one member. Calls `on_failure(member, address, cause)` for each attempt that does not connect."""
 
     member: Member
     """The member to dial. It may be replaced when its address changes."""
@@ -76,7 +76,7 @@ class Dialer:
     connection whose end is later reported to `connection_ended`."""
     scheduler: Scheduler
     rng: Rng
-    on_failure: Callable[[Member, Exception], None]
+    on_failure: Callable[[Member, str, Exception], None]
     eager: bool
     """True to redial promptly, and False to redial only occasionally because the peer is expected to dial."""
     elsewhere: Callable[[Member, int], str]
@@ -85,7 +85,7 @@ class Dialer:
     pacer: DialPacer = field(default_factory=DialPacer)
     """Shared by all dialers of a node."""
     was_refused: bool = False
-    """True if the last attempt found the member's port closed, so its host runs but its process does not."""
+    """True if the last attempt at the member's own address found its port closed, so only its host runs."""
     _failures: int = 0
     _rejected_s: float = -inf
     _task: asyncio.Task[None] | None = None
@@ -173,23 +173,25 @@ class Dialer:
             task.cancel()
 
         deadline = self.scheduler.call_later(HANDSHAKE_TIMEOUT_MS, give_up)
+        address = elsewhere or member.peer_address
         try:
-            host, port = split_address(elsewhere or member.peer_address)
+            host, port = split_address(address)
             await self.connect(member, host, port)
         except (OSError, CallerError) as error:
-            self._on_attempt_failed(member, error)
+            self._on_attempt_failed(member, address, error)
         except asyncio.CancelledError:
             if not timed_out:
                 raise
-            self._on_attempt_failed(member, TimeoutError(f"no connection within {HANDSHAKE_TIMEOUT_MS} ms"))
+            self._on_attempt_failed(member, address, TimeoutError(f"no connection within {HANDSHAKE_TIMEOUT_MS} ms"))
         finally:
             deadline.cancel()
 
-    def _on_attempt_failed(self, member: Member, error: Exception) -> None:
+    def _on_attempt_failed(self, member: Member, address: str, error: Exception) -> None:
         self._failures += 1
-        self.was_refused = isinstance(error, ConnectionRefusedError)
+        if address == member.peer_address:
+            self.was_refused = isinstance(error, ConnectionRefusedError)
         if isinstance(error, ssl.SSLCertVerificationError):
             self._rejected_s = asyncio.get_running_loop().time()
         if not self._stopped:
-            self.on_failure(member, error)
+            self.on_failure(member, address, error)
         self._schedule_attempt()

@@ -475,9 +475,12 @@ class TcpTransport:
                 connection.connection_lost(None)
             raise
 
-    def _on_dial_failure(self, member: Member, cause: Exception) -> None:
+    def _on_dial_failure(self, member: Member, address: str, cause: Exception) -> None:
         is_early = self._clock.monotonic_ms() - self._started_ms < PEERS_START_WITHIN_MS
-        if is_early and isinstance(cause, ConnectionRefusedError | TimeoutError):
+        if address != member.peer_address:
+            if self._refusal_log.is_first(_log_subject(member.number), "elsewhere"):
+                log.info("looking for members at %s, which is not in the ring: %s", address, cause)
+        elif is_early and isinstance(cause, ConnectionRefusedError | TimeoutError):
             if self._refusal_log.is_first(_log_subject(member.number), "waiting"):
                 log.info("waiting for %s at %s", member.name, member.peer_address)
         elif self._refusal_log.is_first(_log_subject(member.number), "unreachable"):
