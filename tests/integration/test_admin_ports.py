@@ -4,7 +4,7 @@ import json
 import resource
 import socket
 import ssl
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
@@ -53,6 +53,23 @@ def fill(host: ServiceHost, offset: int, stack: ExitStack) -> None:
         except ConnectionError, ssl.SSLError:
             is_admitted = False
         refused = 0 if is_admitted else refused + 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [1, 2])
+def test_an_admin_port_that_is_taken_at_the_start_opens_once_it_is_free(tmp_path, workers):
+    host = ServiceHost(tmp_path, "h1", free_base_port() + ADMIN_PORTS_SHIFT, workers=workers, partitions=16)
+    with closing(host):
+        with socket.create_server(admin_of(host.port + 100)):
+            host.process.start()
+            host.wait_ready()
+
+        def is_ready() -> bool:
+            with suppress(ConnectionRefusedError):
+                return get(host, "/readyz") == 200
+            return False
+
+        eventually("the admin port answers", is_ready)
 
 
 @pytest.mark.parametrize(

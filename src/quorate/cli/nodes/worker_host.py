@@ -55,7 +55,7 @@ from quorate.server.directory.data_directory import (
     read_host_file,
     write_host_file,
 )
-from quorate.server.network.admin_ports import with_free_admin_ports
+from quorate.server.network.admin_ports import with_admin_port
 from quorate.server.network.client_ports import bind, free_shared_addresses
 from quorate.server.settings.exposure import ClearTextRefused
 from quorate.server.settings.own_addresses import with_derived_addresses
@@ -99,7 +99,7 @@ class WorkerHost:
         self.workers = worker_count(self.configuration)
         self.shared_addresses: dict[str, str] = {}
         self.with_admin_port: dict[str, str] = {}
-        """The shared addresses whose admin port is free."""
+        """The shared addresses that have an admin port."""
         self._former_node = self.directory.identity()
         """The identity of the first worker, if the host began as one node."""
         is_new = self._former_node is None and not any(self._path.glob("*/identity.json"))
@@ -118,7 +118,7 @@ class WorkerHost:
         before = known.workers if known is not None else int(self._former_node is not None)
         self._check_new_workers(before, self.workers)
         self.shared_addresses = free_shared_addresses(self.configuration, self._listen)
-        self.with_admin_port = with_free_admin_ports(self.shared_addresses, self._listen.values())
+        self.with_admin_port = dict(with_admin_port(self.shared_addresses.items(), self._listen.values()))
         founds = self._must_found_cluster()
         if founds and not (self.configuration.new_cluster or self.directory.made):
             raise empty_directory_error(self._path)

@@ -21,7 +21,7 @@ from quorate.api.http.problems import Problem
 from quorate.api.http.routes import HEALTH
 from quorate.api.http_server import HttpServer
 from quorate.interface.store import Store
-from quorate.server.network.admin_ports import bind_admin_ports, for_admin_port
+from quorate.server.network.admin_ports import AdminPorts, for_admin_port
 from quorate.server.network.certificates import CHECK_INTERVAL_MS, ClientTls
 from quorate.server.network.client_ports import AcceptedClients, Listener, Port, bind
 
@@ -108,9 +108,13 @@ async def serve_health_checks(
     """
     with health_server(tls, lambda: f"this node is {doing()}") as http, ExitStack() as stack:
         main = [("http", each) for each in (address, shared_address) if each]
-        listeners = [Listener(kind, stack.enter_context(bind(each, "HTTP client"))) for kind, each in main]
-        for listener in listeners + bind_admin_ports(stack, main, ()):
+
+        def open_port(listener: Listener) -> None:
             connect = for_admin_port(http) if listener.admin_of else http
             port = Port(listener, AcceptedClients("http", connect, CONNECTIONS_MAX, tls, http.store.count), http.queue)
             stack.callback(port.close)
+
+        for kind, each in main:
+            open_port(Listener(kind, stack.enter_context(bind(each, "HTTP client"))))
+        AdminPorts(stack, main).serve(http.tasks, open_port)
         yield

@@ -13,6 +13,7 @@ connections of one that stops. Here those go to another worker.
 """
 
 import asyncio
+import logging
 import socket
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, closing
@@ -32,10 +33,12 @@ from quorate.server.host.client_queue import limit_clients, put_client, take_cli
 from quorate.server.host.health import WorkerHealth, choose_receivers, judge_host
 from quorate.server.host.ledger import HostLedger
 from quorate.server.host.shared_port import SharedPort
-from quorate.server.network.admin_ports import for_admin_port
+from quorate.server.network.admin_ports import for_admin_port, log_missing
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.client_ports import LISTEN_BACKLOG, AcceptedClients
 from quorate.server.network.intake import call_later
+
+log = logging.getLogger("quorate.server")
 
 
 class _PortName(NamedTuple):
@@ -105,7 +108,8 @@ class Gateway:
             ) as self._admin_health_checks,
         ):
             for name, address in self._addresses.items():
-                self._ports[name] = SharedPort(address, partial(self._hand_over, name))
+                on_fault = partial(log_missing, address) if name.is_admin else partial(log.error, "%s")
+                self._ports[name] = SharedPort(address, partial(self._hand_over, name), on_fault)
             try:
                 yield
             finally:

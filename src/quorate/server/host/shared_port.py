@@ -1,7 +1,6 @@
 """One of a host's shared ports, on which the supervisor accepts connections for its workers."""
 
 import asyncio
-import logging
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -14,18 +13,20 @@ from quorate.server.network.client_ports import bind
 _ACCEPTED_PER_ITERATION: Final = 64
 _PAUSE_S: Final = 0.01
 
-log = logging.getLogger("quorate.server")
-
 
 class SharedPort:
     """Passes each connection to `hand_over`, which returns False if no worker has room for it.
 
-    The port then pauses, and further clients wait in the kernel's backlog.
+    The port then pauses, and further clients wait in the kernel's backlog. `on_fault` gets the first of consecutive
+    failures to listen.
     """
 
-    def __init__(self, address: str, hand_over: Callable[[socket.socket], bool]) -> None:
+    def __init__(
+        self, address: str, hand_over: Callable[[socket.socket], bool], on_fault: Callable[[StartupError], None]
+    ) -> None:
         self._address = address
         self._hand_over = hand_over
+        self._on_fault = on_fault
         self._loop = asyncio.get_running_loop()
         self._listener: socket.socket | None = None
         self._waiting: deque[socket.socket] = deque()
@@ -41,7 +42,7 @@ class SharedPort:
             self._listener = bind(self._address, "client")
         except StartupError as error:
             if not self.fault:
-                log.error("%s", error)
+                self._on_fault(error)
             self.fault = str(error)
         else:
             self.fault = ""
