@@ -2,11 +2,13 @@
 
 import itertools
 import os
-import re
+import signal
 import socket
+import ssl
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,16 +21,19 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
 from quorate.api.resp.tracking import member_of_client
+from quorate.net.address import split_address
+from quorate.server.addresses import admin_address
 from tests.foreign.installing import install_packages
 from tests.foreign.job_queues import PROGRAMS
 from tests.foreign.software import DJANGO_PACKAGES
-from tests.support.processes.cluster import Cluster, MakeCluster, free_base_port
-from tests.support.processes.free_ports import free_ports
+from tests.support.processes.cluster import EVENT_TIMEOUT_S, Cluster, MakeCluster, free_base_port
+from tests.support.processes.free_ports import ADMIN_PORTS_SHIFT
+from tests.support.processes.haproxy import Server, running_haproxy
 from tests.support.processes.hosts import PASSWORD, ServiceHost
 from tests.support.processes.settled import eventually
+from tests.support.project.documents import issue_certificates
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("haproxy")]
-HAPROXY_CONFIG_PATH = Path(__file__).parents[2] / "deploy" / "haproxy.cfg"
 DJANGO_SITE = """
 import sys
 from redis.backoff import ConstantBackoff
@@ -75,30 +80,40 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
 @pytest.fixture
 def port(cluster: Cluster, tmp_path: Path) -> Iterator[int]:
     """The port of an HAProxy that has our configuration, with the addresses of `cluster`."""
-    servers = [f"{one.client_address} port {one.http_address.rpartition(':')[2]}" for one in cluster.members]
-    with running_haproxy(servers, tmp_path) as port:
-        yield port
+    servers = [Server(one.client_address, split_address(one.http_address)[1]) for one in cluster.members]
+    with running_haproxy(servers, tmp_path) as balancer:
+        yield balancer.redis_port
 
 
-@contextmanager
-def running_haproxy(servers: list[str], tmp_path: Path) -> Iterator[int]:
-    (port,) = free_ports(1)
-    lines = "".join(f"    server h{number} {server}\n" for number, server in enumerate(servers, 1))
-    text = re.sub(r"( +server h\d h\d:7400\n)+", lines, HAPROXY_CONFIG_PATH.read_text()).replace(
-        "bind :6379", f"bind 127.0.0.1:{port}"
-    )
-    (tmp_path / "haproxy.cfg").write_text(text)
-    with subprocess.Popen(["haproxy", "-db", "-f", tmp_path / "haproxy.cfg"]) as process:
-        try:
-            eventually("HAProxy listens", lambda: is_listening(port))
-            yield port
-        finally:
-            process.kill()
+@pytest.mark.slow
+@pytest.mark.needs("openssl")
+def test_with_tls_a_slow_host_keeps_its_redis_and_http_clients(tmp_path: Path) -> None:
+    issue_certificates(tmp_path)
+    files = {"tls_certificate": str(tmp_path / "node.pem"), "tls_key": str(tmp_path / "node.key")}
+    host = ServiceHost(tmp_path, "h1", free_base_port() + ADMIN_PORTS_SHIFT, partitions=16, **files)
+    tls = host.tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    server = Server(f"127.0.0.1:{host.port}", split_address(admin_address(f"127.0.0.1:{host.port + 100}"))[1])
 
+    def connect(port: int) -> ssl.SSLSocket:
+        plain = stack.enter_context(socket.create_connection(("127.0.0.1", port), EVENT_TIMEOUT_S))
+        return stack.enter_context(tls.wrap_socket(plain, server_hostname="balancer"))
 
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return not probe.connect_ex(("127.0.0.1", port))
+    with closing(host), ExitStack() as stack:
+        host.process.start()
+        host.wait_ready()
+        balancer = stack.enter_context(running_haproxy([server], tmp_path, ca=tmp_path / "ca.pem"))
+        client = connect(balancer.redis_port)
+        for _ in range(20):  # Like long iterations of the event loop, for the length of eight checks.
+            host.process.send_signal(signal.SIGSTOP)
+            time.sleep(0.35)
+            host.process.send_signal(signal.SIGCONT)
+            time.sleep(0.05)
+        assert "is DOWN" not in balancer.log.read_text()
+        client.sendall(f"AUTH {PASSWORD}\r\n".encode())
+        assert client.recv(64) == b"+OK\r\n"
+        web = connect(balancer.http_port)
+        web.sendall(f"GET /v1/buckets HTTP/1.1\r\nHost: balancer\r\nAuthorization: Bearer {PASSWORD}\r\n\r\n".encode())
+        assert web.recv(12) == b"HTTP/1.1 200"
 
 
 def test_clients_that_reconnect_survive_a_killed_and_a_hanging_node(cluster: Cluster, port: int) -> None:
@@ -240,7 +255,8 @@ def test_hosts_grow_and_shrink_under_load_and_spread_their_connections(tmp_path:
         for host in hosts:
             host.wait_ready()
         hosts[0].cli("bucket", "set", "orders", "conflicts=none")
-        port = stack.enter_context(running_haproxy([f"127.0.0.1:{one} port {one + 100}" for one in ports], tmp_path))
+        servers = [Server(f"127.0.0.1:{one}", one + 100) for one in ports]
+        port = stack.enter_context(running_haproxy(servers, tmp_path)).redis_port
         with writing_without_loss(port):
             for host in hosts:
                 host.set_workers(4)

@@ -1,6 +1,5 @@
 """Checks that probes and operators reach the hosts during a peak, and that HAProxy keeps all of them."""
 
-import re
 import shutil
 import subprocess
 import time
@@ -11,6 +10,8 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.processes.haproxy import Server, configuration
+
 from benchmarks.availability.peak.servers import Quorate
 from benchmarks.other_stores import stores
 from benchmarks.shared.local_nodes import free_base_port
@@ -20,7 +21,6 @@ from quorate.server.addresses import admin_address
 
 PROBES, PROBE_INTERVAL_S, PROBE_S_MAX = 100, 0.1, 1.0
 STATUS_RUNS, STATUS_S_MAX = 3, 2.0
-HAPROXY_CONFIG_PATH = Path(__file__).parents[3] / "deploy" / "haproxy.cfg"
 
 
 class Visit(NamedTuple):
@@ -41,21 +41,16 @@ class Operators:
         self._probed = [split_address(admin_address(address)) for address in servers.http_addresses]
         self._tls = client_context(servers.certificate) if servers.certificate else None
         self._log = folder / "haproxy.log"
-        address = f"127.0.0.1:{free_base_port(1) + 1}"
-        (folder / "haproxy.cfg").write_text(self._configure_haproxy(address))
+        port = free_base_port(1) + 1
+        address = f"127.0.0.1:{port}"
+        hosts = [Server(main, probed[1]) for main, probed in zip(servers.addresses, self._probed, strict=True)]
+        (folder / "haproxy.cfg").write_text(configuration(hosts, port, port + 100, servers.certificate or None))
         with self._log.open("wb") as log:
             process = subprocess.Popen(["haproxy", "-db", "-f", folder / "haproxy.cfg"], stdout=log, stderr=log)
         stack.enter_context(process)
         stack.callback(process.kill)
         stores.wait_until(lambda: stores.accepts_connections(address), [process], folder)
         servers.proxy_addresses.append(address)
-
-    def _configure_haproxy(self, address: str) -> str:
-        text = HAPROXY_CONFIG_PATH.read_text().replace("bind :6379", f"bind {address}")
-        tls = f" check-ssl verify required ca-file {self._servers.certificate}" if self._tls else ""
-        hosts = zip(self._servers.addresses, self._probed, strict=True)
-        lines = [f"    server h{at} {main} port {port}{tls}\n" for at, (main, (_, port)) in enumerate(hosts, 1)]
-        return re.sub(r"( +server h\d h\d:7400\n)+", "".join(lines), text)
 
     def visit(self) -> Visit:
         """Probe the hosts for ten seconds. Meanwhile, run `quorate status` several times, and then a backup."""
@@ -65,7 +60,7 @@ class Operators:
             backup_s, backup_error = self._run("backup", str(self._backups))
         prompt = [seconds for seconds in probes.result() if seconds <= PROBE_S_MAX]
         status_s = max(seconds for seconds, _ in statuses)
-        removals = self._log.read_text().count(" is DOWN")
+        removals = sum("Server ready/" in line and " is DOWN" in line for line in self._log.read_text().splitlines())
         misses = [error for _, error in statuses if error] + [backup_error] * bool(backup_error)
         if len(prompt) < PROBES:
             misses.append(f"{PROBES - len(prompt)} of {PROBES} probes did not pass within {PROBE_S_MAX:g} s")
