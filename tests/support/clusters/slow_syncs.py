@@ -1,6 +1,6 @@
 """A cluster whose syncs are slow and whose network is fast, so that a task's duration counts its syncs in series."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from quorate.base.errors import StorageError
@@ -18,7 +18,8 @@ Done = Callable[[StorageError | None], None]
 class SlowLog:
     """Syncs like the real log: one at a time, each for the requests that have arrived before it began."""
 
-    def __init__(self, world: World, engine: DictEngine) -> None:
+    def __init__(self, world: World, engine: DictEngine, sync_ms: float = 0) -> None:
+        self._sync_ms = sync_ms
         self._world = world
         self._sync = engine.sync
         self._waiting: list[Done] = []
@@ -33,7 +34,7 @@ class SlowLog:
         group, self._waiting = self._waiting, []
         self._is_busy = bool(group)
         if group:
-            self._world.at(SYNC_MS, lambda: self._end(group))
+            self._world.at(self._sync_ms or SYNC_MS, lambda: self._end(group))
 
     def _end(self, group: list[Done]) -> None:
         self._begin_next()
@@ -46,6 +47,13 @@ def slow_down_syncs(cluster: SmallCluster) -> None:
         engine.sync = SlowLog(cluster.world, engine).sync  # type: ignore[method-assign]
         cluster.delay_ms[node] = _LINK_MS
         cluster.link_ms |= {(node, other): _LINK_MS for other in cluster.nodes}
+
+
+def slow_down_disks(cluster: SmallCluster, nodes: Iterable[int], sync_ms: float) -> None:
+    cluster.talking.update(cluster.nodes)  # Real nodes send pings while they wait for their disks.
+    for node in nodes:
+        engine = cluster.engines[node]
+        engine.sync = SlowLog(cluster.world, engine, sync_ms).sync  # type: ignore[method-assign]
 
 
 def syncs_until(cluster: SmallCluster, is_done: Callable[[], object]) -> int:

@@ -20,7 +20,7 @@ from quorate.base.members import Member
 from quorate.client.asynchronous_collections import Counter, Set
 from quorate.client.blocking import finish
 from quorate.client.policy.pauses import Pauses
-from quorate.client.policy.retries import BURST_TIMEOUT_MS, Operation, RetryBudget
+from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import bucket_command, get_command, put_command, read_command
 from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, FailureKind, Safety
@@ -347,8 +347,8 @@ def test_an_error_gives_a_reason_once_with_all_nodes_that_gave_it() -> None:
 @pytest.mark.parametrize(
     ("is_limit_default", "in_flight", "waited_ms", "heard_ms", "limit_ms"),
     [
-        (True, 100, 0, 5.0, BURST_TIMEOUT_MS),
-        (True, 0, 500, 5.0, BURST_TIMEOUT_MS),
+        (True, 100, 0, 5.0, 5_000),
+        (True, 0, 500, 5.0, 5_000),
         (True, 0, 0, 5.0, TIMEOUT_MS),
         (True, 100, 500, 0.0, TIMEOUT_MS),
         (False, 100, 500, 5.0, TIMEOUT_MS),

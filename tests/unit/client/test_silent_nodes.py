@@ -9,6 +9,7 @@ import pytest
 
 import quorate.aio
 from quorate import OutcomeUnknown
+from quorate.base.limits import COMMAND_WAIT_MS_MAX
 from quorate.client.connections.reset import reset_on_close
 from tests.support.protocols.client_fakes import NEVER_REPLY, FakeCluster, FakeNode
 from tests.support.protocols.client_flavours import LONG_TIMEOUT_MS, ThreadProxy, connected_client
@@ -103,3 +104,44 @@ def test_a_reset_discards_what_the_kernel_has_not_delivered() -> None:
         with listener.accept()[0] as node, pytest.raises(ConnectionResetError):
             while node.recv(2**20):
                 pass
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("flavour", ["sync", "async"])
+def test_a_write_without_a_time_limit_waits_for_a_node_that_is_alive(flavour: str) -> None:
+    def answer_after_a_check(node: FakeNode) -> None:
+        waiting: list[Any] = []
+
+        def script(arguments: list[bytes]) -> object:
+            if arguments[0] in WRITES:
+                waiting.extend(node.sessions)
+                return NEVER_REPLY
+            if waiting and len(node.sessions) > len(waiting):
+                asyncio.get_running_loop().call_later(0.1, waiting[-1].write, b":1\r\n")
+                waiting.clear()
+            return None
+
+        node.script = script
+
+    async def main(cluster: FakeCluster) -> None:
+        async with connected_client(flavour, cluster.seeds) as db:
+            answer_after_a_check(cluster.nodes[0])
+            assert await write(db, "counter") == 1
+
+    with FakeCluster(nodes=1) as cluster:
+        asyncio.run(main(cluster))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("flavour", ["sync", "async"])
+def test_a_write_without_a_time_limit_gives_up_on_a_silent_node(flavour: str) -> None:
+    async def main(cluster: FakeCluster) -> None:
+        async with connected_client(flavour, cluster.seeds) as db:
+            freeze_at_first_write(cluster)
+            began = monotonic()
+            with pytest.raises(OutcomeUnknown):
+                await write(db, "counter")
+            assert monotonic() - began < COMMAND_WAIT_MS_MAX / 2_000
+
+    with FakeCluster() as cluster:
+        asyncio.run(main(cluster))

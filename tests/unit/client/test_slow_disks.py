@@ -13,7 +13,7 @@ from quorate.client.wire.commands import put_command
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply
 from quorate.dynamo.ring.ring import Ring
 from tests.support.clusters import slow_syncs
-from tests.support.clusters.slow_syncs import SlowSyncs
+from tests.support.clusters.slow_syncs import SlowSyncs, slow_down_disks
 
 
 def sample_put() -> Command:
@@ -34,6 +34,7 @@ class Client:
         """Return how many milliseconds the put took. Raises the client's errors."""
         world = self.cluster.world
         command = sample_put()
+        command.is_limit_default = True
         began_ms = world.now_ms
         operation = Operation(self.router, RetryBudget(), command, b"b", REQUEST_TIMEOUT_DEFAULT_MS, began_ms)
         while True:
@@ -66,6 +67,16 @@ def test_a_put_succeeds_while_all_disks_are_slow(sync_ms: int, conflicts: str, m
     cluster.client(1).send("SET b:other v")
     cluster.world.run(25)
     assert sync_ms <= Client(cluster).put() < REQUEST_TIMEOUT_DEFAULT_MS
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+@pytest.mark.parametrize(("slow", "sync_ms"), [((1, 2, 3), 700), ((2, 3), 1_200), ((1, 2, 3), 1_800)], ids=str)
+def test_the_default_limit_grows_with_a_slow_quorum(slow: tuple[int, ...], sync_ms: int, conflicts: str) -> None:
+    cluster = SlowSyncs(conflicts)
+    slow_down_disks(cluster, slow, sync_ms)
+    cluster.client(1).send("SET b:other v")
+    cluster.world.run(25)
+    assert Client(cluster).put() > REQUEST_TIMEOUT_DEFAULT_MS
 
 
 def test_only_the_first_put_gives_up_an_attempt_while_all_disks_are_slow(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,13 +28,14 @@ from quorate.base.limits import (
     TLS_PATIENCE_MS,
 )
 from quorate.client.connections.handshake import Handshake
+from quorate.client.connections.liveness import LivenessChecks
 from quorate.client.connections.opening import open_connection
-from quorate.client.connections.streams import LONG_ITERATION_MS, StreamNode, Traffic, now_ms
+from quorate.client.connections.streams import LONG_ITERATION_MS, Connection, StreamNode, Traffic, now_ms
 from quorate.client.index_checks import IndexChecks
 from quorate.client.isolation import ISOLATION
 from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
-from quorate.client.policy.retries import Operation, RetryBudget
+from quorate.client.policy.retries import Operation, RetryBudget, awaits_live_node
 from quorate.client.policy.routing import Router
 from quorate.client.policy.window import CLOSED, Place
 from quorate.client.running_transaction import refuse_write_in_transaction
@@ -63,6 +64,7 @@ class Session:
         self._password = password
         self._tls = tls
         self._retry_budget = RetryBudget()
+        self._liveness = LivenessChecks(self.traffic, self._new_handshake)
         self._housekeeping_wake_up = asyncio.Event()
         self._schedule = HousekeepingSchedule(now_ms())
         self._housekeeper: asyncio.Task[None] | None = None
@@ -71,6 +73,9 @@ class Session:
 
         The slot's next write goes to the same node, so that it cannot overtake the cancelled one.
         """
+
+    def _new_handshake(self) -> Handshake:
+        return Handshake(self._password, self.router.cluster_id, self._tls)
 
     def wake_housekeeping(self) -> None:
         self._housekeeping_wake_up.set()
@@ -89,6 +94,7 @@ class Session:
                 node.opening.cancel()
         for connection in list(self.traffic.connections):
             connection.abort(FailureKind.LOST, CLOSED)
+        self._liveness.close()
         self.traffic.queue.close()
         self.traffic.window.close()
         self.traffic.forget()
@@ -128,8 +134,7 @@ class Session:
         if connection is None or traffic.in_flight >= CALLS_IN_FLIGHT_MAX:
             reply = await self._send(node, command, attempt_ms, total_ms)
         else:
-            reply_ms = total_ms if command.is_sent_once() else attempt_ms
-            answer = connection.send(command.payload(reply_ms, started_ms, node.distance_ms), reply_ms, started_ms)
+            answer = self._send_on(connection, command, attempt_ms, total_ms, started_ms)
             if connection.is_delayed(started_ms) and len(node.connections) < CONNECTIONS_PER_NODE:
                 self._open_another_connection(node, started_ms)
             try:
@@ -263,9 +268,9 @@ class Session:
                 left_ms = deadline_ms - now
                 if left_ms <= 0 and command.safety is not Safety.READ:
                     return AttemptFailure(FailureKind.NO_ROOM, "the time limit ended before the write could be sent")
-                reply_ms = max(1.0, left_ms if command.is_sent_once() else min(attempt_ms, left_ms))
+                left_ms = max(1.0, left_ms)
                 try:
-                    return await connection.send(command.payload(reply_ms, now, node.distance_ms), reply_ms, now)
+                    return await self._send_on(connection, command, max(1.0, min(attempt_ms, left_ms)), left_ms, now)
                 except asyncio.CancelledError:
                     self._on_cancelled(node, command)
                     raise
@@ -274,6 +279,17 @@ class Session:
                 if reason:
                     return AttemptFailure(FailureKind.NO_ROOM, reason)
         return AttemptFailure(FailureKind.NOT_SENT, CLOSED)
+
+    def _send_on(
+        self, connection: Connection, command: Command, attempt_ms: float, left_ms: float, now: float
+    ) -> asyncio.Future[Reply]:
+        """Send one attempt. A write that cannot be retried gets all the time that is left."""
+        if not command.is_sent_once():
+            return connection.send(command.payload(attempt_ms, now, connection.node.distance_ms), attempt_ms, now)
+        payload = command.payload(left_ms, now, connection.node.distance_ms)
+        if awaits_live_node(command):
+            return self._liveness.send(connection, payload, left_ms, now)
+        return connection.send(payload, left_ms, now)
 
     def _open_another_connection(self, node: StreamNode, now: float) -> None:
         """Start opening one more connection to `node`, at most once a second."""
@@ -285,7 +301,7 @@ class Session:
         if node.opening is None:
             if self._tls is not None or self.router.ring is None:
                 timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)
-            handshake = Handshake(self._password, self.router.cluster_id, self._tls)
+            handshake = self._new_handshake()
             if handshake.first_login:
                 timeout_ms += LOGIN_PATIENCE_MS
             node.opening = asyncio.ensure_future(open_connection(node, self.traffic, handshake, timeout_ms))

@@ -28,15 +28,18 @@ import hiredis
 
 from quorate.base.limits import (
     CALL_WAITING_MAX_MS,
+    COMMAND_WAIT_MS_MAX,
     LOGIN_PATIENCE_MS,
     NODE_SILENT_AFTER_MS,
     REPLY_BYTES_MAX,
+    REQUEST_TIMEOUT_DEFAULT_MS,
     SOCKETS_PER_NODE_MAX,
 )
 from quorate.client.connections.dns import Address, literal_address, look_up, share_ms
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.interruptible import receive
 from quorate.client.connections.reset import reset_on_close
+from quorate.client.policy.retries import awaits_live_node, liveness_check_ms
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import (
@@ -214,6 +217,8 @@ class SocketNode(Node):
             return AttemptFailure(FailureKind.NOT_SENT, f"connecting used up the time limit of {attempt_ms:.0f} ms")
         try:
             reply = connection.exchange(command.payload(remaining_ms, now, self.distance_ms), remaining_ms)
+            if isinstance(reply, AttemptFailure) and awaits_live_node(command):
+                reply = self._await_late_reply(connection, reply, new_handshake, now + COMMAND_WAIT_MS_MAX)
         except BaseException:
             self._reset_socket(connection.socket)
             self._on_interrupt(now)
@@ -226,6 +231,25 @@ class SocketNode(Node):
             self.observe(self.heard_ms - started_ms)
             self._return_to_pool(connection)
         return reply
+
+    def _await_late_reply(
+        self, connection: Connection, failure: AttemptFailure, new_handshake: Callable[[], Handshake], ends_ms: float
+    ) -> Reply:
+        """After a timeout, go on waiting for the reply while this node is alive, until `ends_ms`."""
+        reply: Reply = failure
+        while isinstance(reply, AttemptFailure) and reply.kind is FailureKind.TIMED_OUT:
+            if now_ms() >= ends_ms or not self._is_alive(new_handshake):
+                break
+            reply = connection.receive_all(1, now_ms(), float(REQUEST_TIMEOUT_DEFAULT_MS))[0]
+        return reply
+
+    def _is_alive(self, new_handshake: Callable[[], Handshake]) -> bool:
+        twin = SocketNode(self.address)  # All of this node's own connections may be waiting.
+        try:
+            reply = twin.exchange(ping_command(), liveness_check_ms(self, new_handshake().tls), new_handshake)
+        finally:
+            twin.close()
+        return not isinstance(reply, AttemptFailure)
 
     def take(
         self, command: Command, attempt_ms: float, new_handshake: Callable[[], Handshake], remaining_ms: float

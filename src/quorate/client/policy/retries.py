@@ -17,8 +17,9 @@ The policy:
   without an id is retried only if it was certainly not done, so it waits for its reply until the deadline.
 - The disks are slow if the ring's sender says so, or if a node answers that not even its own disk has stored a write in
   time. For a while, each attempt at a write then gets all the remaining time: a retry may need two further syncs.
-- A client's own burst can slow down a healthy cluster. So if an attempt in a burst is too slow while the nodes still
-  answer, the default time limit grows to `BURST_TIMEOUT_MS`.
+- The default time limit grows by the nodes' own rule (`base.time_limits`) while they answer, but slowly: if one reports
+  that a write's quorum is late, or if the client's own burst is the likely cause. A write without an id gets no such
+  report, so it waits for as long as its node proves to be alive.
 - After an overload reply, nothing is retried before `retry_after_ms`.
 - Each retry costs a token, which is refunded if it succeeds. Each call earns a tenth of a token. This keeps retries
   from multiplying the load on a broken cluster.
@@ -27,6 +28,7 @@ The policy:
 
 from __future__ import annotations
 
+from ssl import SSLContext
 from typing import Final
 
 from quorate.base.errors import (
@@ -40,7 +42,16 @@ from quorate.base.errors import (
     WrongType,
     with_code,
 )
-from quorate.base.limits import ATTEMPTS_PER_ROUND_MAX, RETRY_TOKENS_MAX, RETRY_TOKENS_PER_CALL, RETRY_TOKENS_PER_S
+from quorate.base.limits import (
+    ATTEMPTS_PER_ROUND_MAX,
+    PROBE_TIMEOUT_MS,
+    REQUEST_TIMEOUT_DEFAULT_MS,
+    RETRY_TOKENS_MAX,
+    RETRY_TOKENS_PER_CALL,
+    RETRY_TOKENS_PER_S,
+    TLS_PATIENCE_MS,
+)
+from quorate.base.time_limits import default_limit_ms
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import (
@@ -55,7 +66,8 @@ from quorate.client.wire.protocol import (
     failure_of,
 )
 
-BURST_TIMEOUT_MS: Final = 5_000
+_BURST_QUORUM_MS: Final = 2_000
+"""What a quorum is assumed to need in a burst."""
 _BURST_CALLS_MIN: Final = 64
 _BURST_WAIT_MIN_MS: Final = 100
 _TOO_SLOW: Final = (FailureKind.TIMED_OUT, FailureKind.UNKNOWN, FailureKind.OVERLOADED)
@@ -72,6 +84,16 @@ _REFUSAL_MARGIN: Final = 2
 as long to refuse it, and an attempt that the deadline interrupts would make the outcome unknown."""
 _TIMER_ERROR_MS: Final = 1
 """How early a timer may fire, since uvloop rounds its timers to milliseconds."""
+
+
+def awaits_live_node(command: Command) -> bool:
+    """True if `command` outlasts its time limit while its node is alive. Giving up would leave its outcome unknown."""
+    return command.is_limit_default and command.is_sent_once() and command.size_bytes <= LARGE_BYTES
+
+
+def liveness_check_ms(node: Node, tls: SSLContext | None) -> float:
+    """How long a node has to prove that it is alive, by a handshake on a new connection."""
+    return node.connect_ms(PROBE_TIMEOUT_MS if tls is None else TLS_PATIENCE_MS)
 
 
 class RetryBudget:
@@ -215,8 +237,9 @@ class Operation[NodeT: Node]:
         if failure.kind is FailureKind.NO_ROOM and self._command.waited_ms > self._waited_ms:
             # The call was only queued in the client while other calls got replies, so this is not a failed attempt.
             return
-        if failure.kind in _TOO_SLOW and self._command.is_limit_default and self._is_slowed_by_burst():
-            added_ms = max(0.0, BURST_TIMEOUT_MS - self._timeout_ms)
+        if failure.kind in _TOO_SLOW and self._command.is_limit_default:
+            limit_ms = default_limit_ms(REQUEST_TIMEOUT_DEFAULT_MS, self._quorum_ms(failure, attempt_ms, now_ms))
+            added_ms = max(0.0, limit_ms - self._timeout_ms)
             self._timeout_ms += added_ms
             self._pauses.deadline_ms += added_ms
         self._command.error_code = str(reply).partition(" ")[0] if isinstance(reply, Exception) else ""
@@ -244,6 +267,12 @@ class Operation[NodeT: Node]:
             self._refusal_ms = max(self._refusal_ms, now_ms - self._attempt_began_ms)
         self._next_is_retry = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
         self._needs_pause = failure.kind is FailureKind.OVERLOADED
+
+    def _quorum_ms(self, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> float:
+        """Estimate what the call's quorum needs, after an attempt that was too slow. 0 if that shows nothing."""
+        is_late = failure.kind is FailureKind.UNKNOWN and now_ms - self._attempt_began_ms >= attempt_ms / 2
+        late_ms = 2 * (now_ms - self._started_ms) if is_late else 0.0  # Assume that it is halfway.
+        return max(late_ms, _BURST_QUORUM_MS if self._is_slowed_by_burst() else 0)
 
     def _is_slowed_by_burst(self) -> bool:
         nodes, command = self._router.all_nodes(), self._command

@@ -21,6 +21,7 @@ from typing import Final
 
 from quorate.base.errors import OutcomeUnknown, QuorateError, Unavailable
 from quorate.base.limits import BYTES_PER_MS_MIN, CALLS_WAITING_MAX, MIB
+from quorate.base.time_limits import default_limit_ms
 from quorate.client.wire.protocol import LARGE_BYTES, Command, Reply, Safety
 
 WINDOW_BYTES: Final = 2 * MIB
@@ -83,8 +84,8 @@ class Place:
         size_bytes = max(LARGE_BYTES, sum([one.size_bytes + self.reply_bytes for one in self.commands]))
         for command in self.commands:
             command.transfer_ms = (ahead_bytes + size_bytes) / BYTES_PER_MS_MIN
-        # An attempt gets at most half of the time.
-        self.limit_ms = self.base_limit_ms + (2 * first.transfer_ms if first.is_limit_default else 0.0)
+        if first.is_limit_default:  # The bytes travel to a node, and on to its replicas.
+            self.limit_ms = float(default_limit_ms(self.base_limit_ms, 0.0, ahead_bytes + size_bytes, hops=2))
         return size_bytes
 
 
