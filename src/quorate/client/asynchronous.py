@@ -842,7 +842,7 @@ def connect(
     command line: QUORATE_NODE (by default 127.0.0.1:7401), QUORATE_USER, QUORATE_PASSWORD, QUORATE_TLS, QUORATE_CA and
     QUORATE_CERTIFICATE. With `direct`, it uses only the nodes in `seeds`, which forward what they do not store.
 
-    `timeout_ms` limits each call with its retries. Unless you set it, it grows for large values and in bursts.
+    `timeout_ms` limits each call with its retries. Unless you set it, it grows for large values and slow nodes.
 
     `user` defaults to the user `default`. In a cluster with several regions, `region` chooses the nodes to use, and
     defaults to the nearest.

@@ -174,7 +174,7 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """Most milliseconds by which a write from another node may move this node's timestamps ahead of the cluster's
     time."""
     request_timeout_ms: int = REQUEST_TIMEOUT_DEFAULT_MS
-    """Time limit of a request that sets none and has no operation id, from 1000 to 30000 milliseconds. With a higher
+    """Time limit of a request that sets none, in a fast cluster, from 1000 to 30000 milliseconds. With a higher
     limit, requests outlast a stall, but wait longer for a replica that hangs."""
     transfer_percent: int = TRANSFER_PERCENT_DEFAULT
     """Share of its time that a node with clients gives to joins, refills, restores and sending hints, from 5 to 100. A

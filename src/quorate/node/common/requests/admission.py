@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, NOW_CONFLICTS_NONE_ERROR, Code, Failure
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.node.common.buckets.live_buckets import LiveBuckets
@@ -15,6 +16,7 @@ from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.buckets.new_siblings import may_add_sibling, reply_after_check
 from quorate.node.common.context import NodeContext
 from quorate.node.common.limits.quotas import EVICTION_BEHIND
+from quorate.values.elements.changes import long_write_ms
 from quorate.values.request_parts import changes_of, condition_of, is_transactional, needs_leader, uses_hold
 from quorate.values.requests import Inquiry, PutRequest, WriteRequest
 from quorate.values.versions.delete_causes import CAUSES
@@ -56,7 +58,11 @@ class Admission:
             node.key_uses.note(put.key)  # A removal leaves no time in the record.
         if changes:
             put.size_bytes = sum([len(change.value) for change in changes if isinstance(change.value, bytes)])
-        put.timeout_ms = put.limit.start(node.pressure.put_limit_ms(request, put.size_bytes, len(changes)))
+        hops = 1 if put.placement.coordinates and not bucket.uses_consensus else 2  # A follower forwards too.
+        limit_ms = node.parts.time_limits.limit_ms(request.timeout_ms, put.size_bytes, hops)
+        if changes and not request.timeout_ms:
+            limit_ms = min(long_write_ms(limit_ms, len(changes)), REQUEST_TIMEOUT_MAX_MS)
+        put.timeout_ms = put.limit.start(limit_ms)
         if put.w == 1 and node.view.other_numbers and not bucket.uses_consensus:
             return not self._lone_writes.delays(request, put.reply, put.limit, has_caught_up)
         return True
