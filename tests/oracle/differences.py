@@ -22,7 +22,7 @@ KNOWN_DIFFERENCES = [
     Difference("`RENAME`, `SMOVE`", "RENAME key {t}other\nSMOVE key {t}other member", conditional=True),
     Difference("`MULTI`"),
     Difference(
-        "`WATCH`, scripts on several keys, lists, streams, blocking commands, changes of bits",
+        "`WATCH`, scripts on several keys, lists, streams, blocking commands",
         """
         WATCH key
         EVAL value 2 key {t}other
@@ -30,8 +30,6 @@ KNOWN_DIFFERENCES = [
         LRANGE key 0 -1
         XADD key * value value
         XREAD STREAMS key 0
-        SETBIT key 1 1
-        BITFIELD key INCRBY u8 0 1
         """,
         conditional=True,
     ),

@@ -19,7 +19,6 @@ SETNX key value
 SETNX key value
 SETNX key
 MSETNX key value
-MSETNX key value key
 EXPIRE key lifetime NX
 EXPIRE key lifetime XX
 EXPIRE key lifetime NX GT
@@ -38,6 +37,7 @@ PEXPIREAT key unix_ms LT XX
 """
 CONDITIONAL = """
 MSETNX key value key value
+MSETNX key value key
 RENAME key key
 RENAME key key
 RENAME key
