@@ -99,11 +99,11 @@ def test_a_history_outlasts_its_destination_its_shipper_and_its_node(make_cluste
     assert cluster.node(1).terminate() == 0
 
     other = make_cluster(1, patient=True)
-    assert other.cli("restore", str(backups), "--to", str(down_s)).returncode
-    for to, value in ((str(outage_s), b"during the outage"), ("latest", b"just before the stop")):
+    before = b"during the outage"
+    for to, value in ((str(outage_s), before), (str(down_s), before), ("latest", b"just before the stop")):
         other.output("restore", str(backups), "--to", to, "--replace", "--yes")
         assert command(other, "GET", "k") == value
-    assert f"gap from {utc_text(down_s)}".encode() in run_cli("backup", "list", str(backups)).stdout
+    assert b"gap from" not in run_cli("backup", "list", str(backups)).stdout, "the node was idle when it was killed"
 
 
 @pytest.mark.slow

@@ -120,6 +120,8 @@ class Quorum(msgspec.Struct, frozen=True):
     others."""
     pinned_to: int | None = None
     """With `placement=together`, the partition whose replicas store the whole bucket."""
+    accepts_alone: bool | msgspec.UnsetType = msgspec.UNSET
+    """True for `when_alone=accept`. Only the rules of backups set it, because it does not affect placement."""
 
     @property
     def before(self) -> Quorum:

@@ -17,6 +17,8 @@ is missing. Even if one has lost its disk since it joined, the backup then has a
 Each region acknowledges writes on its own, so these rules apply to each region. While partitions move, they apply to
 the old replicas, which receive every write until the move ends.
 
+With `when_alone=accept`, a missing member may also have acknowledged writes alone, so every member is needed.
+
 Buckets are judged by their `WriteRule`. A *fragile* bucket, such as one with w=1, tolerates no lost host. One dead host
 must not stop the backups of the other buckets, so a backup that fails only for fragile ones is *usable*.
 """
@@ -25,6 +27,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
+from msgspec import UNSET
 
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.plain_text import printable
@@ -65,7 +68,11 @@ class Replication(msgspec.Struct, frozen=True):
 def rules_by_bucket(cluster: ClusterMetadata) -> dict[bytes, WriteRule]:
     """Return the rule of `DEFAULTS`, and of each bucket with settings of its own."""
     properties = cluster.buckets.all_properties()
-    return {name: (one, properties.get(name, properties[DEFAULTS]).strict) for name, one in cluster.quorums().items()}
+    rules = {}
+    for name, quorum in cluster.quorums().items():
+        bucket = properties.get(name, properties[DEFAULTS])
+        rules[name] = msgspec.structs.replace(quorum, accepts_alone=bucket.accepts_alone or UNSET), bucket.strict
+    return rules
 
 
 def buckets_with(rules: Collection[WriteRule], cluster: ClusterMetadata) -> list[str]:
@@ -89,7 +96,7 @@ def fragile_rules(replication: Replication) -> list[WriteRule]:
     def is_fragile(quorum: Quorum, is_strict: bool) -> bool:
         return (quorum.w if is_strict or region_size <= quorum.n else _guaranteed_copies(quorum)) == 1
 
-    found = [rule for rule in replication.quorums if is_fragile(rule[0].before, rule[1])]
+    found = [rule for rule in replication.quorums if rule[0].accepts_alone or is_fragile(rule[0].before, rule[1])]
     return found if len(found) < len(replication.quorums) else []
 
 
@@ -100,7 +107,10 @@ def uncovered_rules(replication: Replication, count_uncovered: Callable[[Replica
 
 
 def replication_of(cluster: ClusterMetadata) -> Replication:
-    quorums = rules_by_bucket(cluster).values()
+    rules = rules_by_bucket(cluster)
+    # Even if all buckets accept writes alone, a backup without one host has all their other writes, and is usable.
+    usual, is_strict = rules[DEFAULTS]
+    quorums = [*rules.values(), (msgspec.structs.replace(usual, accepts_alone=UNSET), is_strict)]
     in_use = cluster.read_table().all_properties()
     default = in_use[DEFAULTS].uses_consensus
     exceptions = frozenset(name for name, one in in_use.items() if one.uses_consensus != default)
@@ -137,6 +147,8 @@ def _uncovered_in_region(
     replicated: dict[Quorum, None] = {}
     for quorum, is_strict in replication.quorums:
         near = members[region_of(ring, placements.of(0, quorum.scheme).sides[0][0])]
+        if quorum.accepts_alone and any(number in receiving or number not in copies for number in near):
+            return [True] * ring.partitions
         incomplete = _incomplete_members(ring, near, copies, receiving)
         if is_strict or len(near) <= quorum.before.n:
             replicated[quorum] = None

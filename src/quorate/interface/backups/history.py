@@ -11,6 +11,9 @@ the changes since the last mark of the run before it:
 This node can restore 101 to 171, and 191 to 220. It was down in between, and the segment 220-280 was lost. So 280-340
 is useless, and the node is missing until its next *base*: its part of a backup.
 
+If the opening is *idle*, that is, it has no writes, the store at 171 also stands for 172 to 190. So a clean restart
+leaves no gap.
+
 A second is *covered* if the nodes that can restore it have every acknowledged write, by the rules of `coverage`.
 Only, a node that is receiving hints counts. Its sender deletes a hint after the delivery, so one of them has it.
 A second is *usable* if it is covered for all but fragile buckets.
@@ -83,6 +86,8 @@ class Description(msgspec.Struct, frozen=True):
     """In the opening segment of a run, the mark that it follows. Otherwise None."""
     standing: Standing
     key_id: str = ""
+    is_idle: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set in an opening segment that has no writes."""
 
 
 class Segment(NamedTuple):
@@ -132,10 +137,13 @@ class NodeHistory:
         self._openings: dict[int, Segment] = {}
         self._stretches: dict[int, list[list[Segment]]] = {}
         """For each run, its series of segments without a gap."""
+        self._sequels: dict[Position, Segment] = {}
+        """The first opening that follows each mark. A later one comes from a store that was set back."""
         for segment in sorted(segments, key=lambda one: (one.after_s, -one.last_s)):
-            run = segment.description.run
-            if segment.is_opening:
+            run, origin = segment.description.run, segment.description.origin
+            if origin is not None:
                 self._openings[run] = segment
+                self._sequels.setdefault(origin, segment)
                 continue
             stretches = self._stretches.setdefault(run, [])
             if not stretches or segment.after_s > stretches[-1][-1].last_s:
@@ -145,6 +153,9 @@ class NodeHistory:
 
     def route(self, position: Position) -> Route | None:
         """Return the shortest route to a second of a run, or None if a gap is in the way."""
+        for stretch in self._stretches.get(position.run, ()):
+            if stretch[-1].last_s < position.second <= self._idle_until_s(stretch[-1]):
+                position = Position(position.run, stretch[-1].last_s)
         segments: list[Segment] = []
         for _ in range(len(self._openings) + 1):
             run, second = position.run, position.second
@@ -164,6 +175,11 @@ class NodeHistory:
                 return Route(None, segments)
         return None
 
+    def _idle_until_s(self, last: Segment) -> int:
+        """Return the last second in which the store still was as at the end of the segment `last`."""
+        sequel = self._sequels.get(Position(last.description.run, last.last_s))
+        return max(last.last_s, sequel.last_s) if sequel is not None and sequel.description.is_idle else last.last_s
+
     def holes(self) -> list[tuple[int, int]]:
         """Return the first and last second of each range that is missing within a run, so the node was not down."""
         pairs = (pair for stretches in self._stretches.values() for pair in pairwise(stretches))
@@ -177,7 +193,8 @@ class NodeHistory:
                 starts = [stretch[0].after_s + 1, *([self._bases[run].last_s + 1] if run in self._bases else [])]
                 first_s = next((s for s in starts if _reaches(stretch, s) and self.route(Position(run, s))), None)
                 if first_s is not None:
-                    spans += _spans_of(stretch, first_s)
+                    *earlier, last = _spans_of(stretch, first_s)
+                    spans += [*earlier, msgspec.structs.replace(last, last_s=self._idle_until_s(stretch[-1]))]
         return sorted([one for one in spans if not one.standing.is_stale], key=lambda one: one.first_s)
 
 

@@ -12,6 +12,7 @@ import msgspec
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.interface.backups.history import EMPTY_STORE, Description, Position, Standing
+from quorate.replica.consensus.tail_store import PREFIX as TAIL_PREFIX
 from quorate.replica.history.rows import ARCHIVED_PREFIXES, MARK_KEY, STANDING_KEY, decode_mark
 
 Rows = dict[bytes, bytes | None]
@@ -30,6 +31,15 @@ class Step(msgspec.Struct, array_like=True):
     ranges: list[tuple[int, bytes, bytes]]
     rows: tuple[Rows, Rows, Rows]
     """For each `Space`, the new values. None deletes a row."""
+
+    def has_writes(self) -> bool:
+        """True if it changes any record, or adds a hint or an entry of a tail."""
+        entries = (
+            row
+            for key, row in self.rows[Space.META].items()
+            if key.startswith(TAIL_PREFIX) and b" " in key[len(TAIL_PREFIX) :]
+        )
+        return bool(self.ranges or self.rows[Space.DATA] or any(self.rows[Space.HINTS].values()) or any(entries))
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -113,4 +123,5 @@ class NetChanges:
         run, step.second = mark.position.run, mark.position.second
         if previous.run == run:
             return Second(previous.second, Description(run, None, standing), step)
-        return Second(step.second, Description(run, previous, standing), step)
+        is_idle = msgspec.UNSET if step.has_writes() else True
+        return Second(step.second, Description(run, previous, standing, is_idle=is_idle), step)

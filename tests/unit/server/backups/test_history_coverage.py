@@ -66,6 +66,37 @@ def test_a_route_crosses_a_restart_but_no_lost_segment():
     assert seconds(NodeHistory([segment(100, 160), *restarted], [Base(1, 100, 102)])) == [(103, 160)]
 
 
+def idle_opening(second, run, origin):
+    return Segment(second, second, Description(run, origin, STANDING, is_idle=True))
+
+
+def test_a_store_that_was_idle_until_its_next_run_stands_for_the_seconds_in_between():
+    segments = [segment(100, 103), idle_opening(190, 2, Position(1, 103)), segment(190, 220, 2)]
+    history = NodeHistory(segments, [Base(1, 100, 100)])
+    assert seconds(history) == [(101, 190), (191, 220)]
+    assert replayed_marks(history, Position(1, 150)) == [101, 102, 103]
+    assert history.route(Position(1, 191)) is None
+
+
+def test_a_store_that_was_set_back_to_its_stop_was_not_idle():
+    restarted = [segment(110, 110, 2, Position(1, 103)), segment(110, 120, 2)]
+    set_back = [idle_opening(190, 3, Position(1, 103)), segment(190, 200, 3)]
+    history = NodeHistory([segment(100, 103), *restarted, *set_back], [Base(1, 100, 100)])
+    assert seconds(history) == [(101, 103), (111, 120), (191, 200)]
+
+
+@pytest.mark.parametrize("bucket", [b"carts", b""])
+def test_a_bucket_that_accepts_writes_alone_needs_every_node_but_leaves_the_history_usable(bucket):
+    metadata = make_metadata(3)
+    metadata = replace(metadata, buckets=metadata.buckets.changed(bucket, {"when_alone": "accept"}))
+    ends = {1: 30, 2: 20, 3: 10}
+    spans = [span(number, 1, last_s, replication=replication_of(metadata)) for number, last_s in ends.items()]
+    assert covered_seconds(spans) == [(1, 10)]
+    assert covered_seconds(spans, Interval.is_usable) == [(1, 20)]
+    spans[2] = span(3, 1, 20, replication=replication_of(metadata), unfilled=[3])
+    assert covered_seconds(spans) == [(1, 20)], "a bootstrapping node has its own writes"
+
+
 def test_a_lost_segment_is_a_hole_but_a_restart_or_a_repeated_segment_is_none():
     restarted = [segment(190, 190, 2, Position(1, 171)), segment(190, 220, 2), segment(280, 340, 2)]
     assert NodeHistory([segment(100, 160), segment(150, 171), *restarted], []).holes() == [(221, 280)]

@@ -114,6 +114,17 @@ def test_other_metadata_stays_on_the_node(store):
     assert store.replayed(101)[Space.META] == {b"tail 1": b"entry"}
 
 
+@pytest.mark.parametrize(("space", "last_s"), [(Space.META, 110), (Space.DATA, 101), (Space.HINTS, 101)])
+def test_a_restart_leaves_a_gap_only_if_a_write_precedes_its_first_mark(store, space, last_s):
+    store.mark(101)
+    store.finish_log()
+    store.engine.write([(space, b"key", b"value")])
+    store.mark(110, run=2, opens=True)
+    store.mark(111, run=2)
+    store.cut()
+    assert store.seconds() == [(101, last_s), (111, 111)]
+
+
 def test_a_dropped_log_leaves_a_gap_until_the_next_base(store):
     store.mark(101)
     store.cut()

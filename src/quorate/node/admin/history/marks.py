@@ -111,6 +111,9 @@ class Marks(Component):
         if mark.history == self._history:
             elapsed_s = (self._ports.clock.monotonic_ms() - self._marked_ms) / 1000
             follows = self.position is not None and mark.second - self.position.second <= elapsed_s + JUMP_S_MAX
+            if self.position is not None and not follows:
+                # End the run here. Otherwise an idle store would stand for the skipped seconds, as after a restart.
+                self._write_mark(self.position.second, begins_run=True)
             self._write_mark(mark.second, begins_run=not follows)
 
     def _write_mark(self, second: int, begins_run: bool) -> None:

@@ -6,10 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from quorate.base.errors import DamagedRecord
-from quorate.base.ports import Space
 from quorate.interface.backups.history import SEGMENT_S, Interval, utc_text
-from quorate.replica.consensus.tail_store import PREFIX as TAIL_PREFIX
-from quorate.replica.history.net_changes import Step
 from quorate.server.backups.encryption import BackupKey
 from quorate.server.backups.history.moments import Catalog
 from quorate.server.backups.history.segment_reader import SegmentReader
@@ -66,17 +63,8 @@ def _has_writes_after(catalog: Catalog, second: int, keys: Sequence[BackupKey], 
         later = [one for one in found if one.last_s > second]
         with closing(SegmentReader(catalog.files, folder, keys, scratch, later)) as reader:
             try:
-                if any(step.second > second and _has_writes(step) for one in later for step in reader.steps(one)):
+                if any(step.second > second and step.has_writes() for one in later for step in reader.steps(one)):
                     return True
             except DamagedRecord:
                 return True
     return False
-
-
-def _has_writes(step: Step) -> bool:
-    entries = (
-        row
-        for key, row in step.rows[Space.META].items()
-        if key.startswith(TAIL_PREFIX) and b" " in key[len(TAIL_PREFIX) :]
-    )
-    return bool(step.ranges or step.rows[Space.DATA] or any(step.rows[Space.HINTS].values()) or any(entries))
