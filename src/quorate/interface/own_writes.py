@@ -88,6 +88,11 @@ class OwnWrites:
         """Note that a write asks for `w` acknowledgements, whatever its bucket's w is."""
         self.quorum = min(self.quorum, w)
 
+    def allow_for_lone_reply(self, last_ms: float) -> None:
+        """Allow for the node's last write that was acknowledged alone, which may have been one of these."""
+        if last_ms >= self.began_ms and any(bucket.accepts_alone for bucket in self.buckets()):
+            self.quorum = 1
+
     def _begin_write(self) -> None:
         self._confirmed = 0
         if self.doubt is Doubt.REPORTED:

@@ -27,7 +27,7 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.requests import GetReply, GetRequest, PutReply
+from quorate.dynamo.requests import GetReply, GetRequest, PutReply, own_quorum_failure
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.interface.store import ExpiryRequest
 from quorate.metadata.current_ring import CurrentRing
@@ -47,6 +47,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.peers.node_peers import NodePeers
 from quorate.node.common.peers.pressure import may_outlast_limit
 from quorate.node.common.requests.admission import Admission, needs_consensus_failure
+from quorate.node.common.requests.lone_replies import check_put_reply
 from quorate.node.common.writes.key_queues import KeyQueues, WaitingRequest
 from quorate.node.consistent.groups.path import GroupPath, change_consensus_expiry
 from quorate.node.consistent.local_reads import LocalReads
@@ -154,6 +155,12 @@ class Router(NodeContext):
         if bucket.uses_consensus:
             self.group_path.put(Put(bucket, request, reply, limit, value_bytes_of(request)))
             return
+        if bucket.accepts_alone:
+            if request.w > 1 and self.peers.serves_alone(bucket):
+                reply(self.load.count_failed_put(own_quorum_failure("w", request.w)))
+                return
+            if limit.origin == CLIENT:
+                reply = partial(check_put_reply, self, request.w, reply)
         match request:
             case PutRequest():
                 self._plain_path.put(PlainPut(bucket, request, reply, limit, caught_up))

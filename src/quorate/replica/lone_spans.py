@@ -6,6 +6,7 @@ Other members may have replaced the bucket meanwhile. The lone writes must then 
 span.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -36,6 +37,7 @@ class LoneSpans:
         self._spans_being_copied: list[LoneSpan] = []
         """The spans whose writes are being copied."""
         self._open_until_ms = float("-inf")
+        self.on_new_span: list[Callable[[], None]] = []
 
     @property
     def exist(self) -> bool:
@@ -62,6 +64,8 @@ class LoneSpans:
         span = LoneSpan(self._storage.first_actor, time, self._view.version, staged, ends_ms, wall_ms + SPAN_MS)
         self._spans = limit_spans([*self._spans, span])
         self._save()
+        for listener in self.on_new_span:
+            listener()
 
     def end_span(self) -> None:
         """Make the next lone write begin a new span, because the ring has changed."""

@@ -16,6 +16,9 @@ Say a key has the replicas A, B and C, with W = 2. A has missed `SET k 1`, and n
     B stores it, and reports that it holds 1     REPLACE_MISSED_VERSIONS
     A and B store the second round               DONE
 
+With `when_alone=accept`, a host that has given up on all others needs only its own copy in place of W. The guards
+about what the put replaces still apply.
+
 A batched put that meets none of these cases replies without `decide`, once W replicas have stored it (`put_batches`).
 """
 
@@ -44,6 +47,7 @@ class PutFacts:
         self,
         *,
         quorum: Need,
+        lone_copy: Need,
         has_timed_out: bool,
         left_ms: int,
         may_resend: bool,
@@ -60,6 +64,8 @@ class PutFacts:
     ) -> None:
         self.quorum = quorum
         """Whether W nodes, replicas or fallbacks, have stored the put (`put_tally`)."""
+        self.lone_copy = lone_copy
+        """Whether this host has stored the put, if it serves the bucket alone. Otherwise `MISSED`."""
         self.has_timed_out = has_timed_out
         """True once the time limit has ended. No node is awaited after that."""
         self.left_ms = left_ms
@@ -97,6 +103,7 @@ def facts_of_quorum(quorum: Need, has_timed_out: bool) -> PutFacts:
     """The facts of the paper's put, which needs only its quorum."""
     return PutFacts(
         quorum=quorum,
+        lone_copy=Need.MISSED,
         has_timed_out=has_timed_out,
         left_ms=0,
         may_resend=False,
@@ -117,6 +124,8 @@ class Verdict(Enum):
     """A put's next step."""
 
     DONE = auto()
+    DONE_ALONE = auto()
+    """Only this host has the put, and the reply says so."""
     WAIT = auto()
     """An answer can still come."""
     ASK_EXPECTED_REPLICAS = auto()
@@ -145,13 +154,19 @@ NOT_IN_EVERY_REGION: Final = "the write is stored in this region, and reaches th
 
 
 def awaits_quorum(quorum: Need, has_timed_out: bool) -> bool:
-    """True if the verdict is `WAIT` whatever the other facts are. The coordinator then need not gather them."""
+    """True if the verdict is `WAIT` for a put that cannot end alone. The coordinator then gathers no facts."""
     return quorum is Need.PENDING and not has_timed_out
 
 
 def decide(facts: PutFacts) -> Verdict:
     """Return the put's next step."""
-    if awaits_quorum(facts.quorum, facts.has_timed_out):
+    if facts.lone_copy is Need.MET:
+        return (
+            _guard_witnesses(facts) or _guard_missed_versions(facts) or _guard_unmet_needs(facts) or Verdict.DONE_ALONE
+        )
+    if awaits_quorum(facts.quorum, facts.has_timed_out) or (
+        facts.lone_copy is Need.PENDING and not facts.has_timed_out
+    ):
         return Verdict.WAIT
     if facts.quorum is not Need.MET:
         return Verdict.RESEND_FOR_WAITING_CLIENT if facts.may_resend else Verdict.TOO_FEW_COPIES

@@ -28,6 +28,7 @@ from quorate.node.common.peers.pressure import NodePressure
 from quorate.node.common.regions.cross_region import CrossRegionReplication
 from quorate.node.common.writes.key_queues import KeyQueues
 from quorate.node.common.writes.late_attempts import LateAttempts
+from quorate.node.common.writes.lone_copies import LoneCopies
 from quorate.node.common.writes.write_gate import WriteGate
 from quorate.node.common.writes.write_holds import WriteHolds
 from quorate.replica.consensus.abstention import Abstention
@@ -67,6 +68,7 @@ class NodeContext:
         self.abstention = Abstention(ports, peers, rings, bootstrap, storage.tails, storage.withheld, storage.emptied)
         self.grace = GracePeriods(view, ports)
         self.local_copies = LocalCopies(ports.number, view)
+        self.lone_copies = LoneCopies(ports, view, peers, storage)
         self.pressure = NodePressure(self.parts)
         self.write_holds = WriteHolds(ports.clock)
         self.cross_region = CrossRegionReplication(ports, read_only_mode, view, peers, rings, storage)

@@ -9,6 +9,7 @@ from quorate.dynamo.quorum.put_decision import Need, PutFacts, Verdict, awaits_q
 YES_OR_NO = (False, True)
 VALUES = {
     "quorum": tuple(Need),
+    "lone_copy": (Need.MISSED,),
     "has_timed_out": YES_OR_NO,
     "left_ms": (0, 100, 900),
     "may_resend": YES_OR_NO,
@@ -57,7 +58,7 @@ def leading_to(cases, *verdicts):
 
 
 def test_the_cases_reach_every_verdict(cases):
-    assert {verdict for _, verdict in cases} == set(Verdict)
+    assert {verdict for _, verdict in cases} == set(Verdict) - {Verdict.DONE_ALONE}
 
 
 def test_a_put_is_done_exactly_if_it_lacks_nothing(cases):
@@ -65,6 +66,17 @@ def test_a_put_is_done_exactly_if_it_lacks_nothing(cases):
         are_needs_met = facts.quorum is facts.witnesses is facts.regions is Need.MET
         is_in_doubt = awaits_replicas(facts) or awaits_report(facts) or must_replace(facts) or facts.lacks_overlap
         assert (verdict is Verdict.DONE) == (are_needs_met and not is_in_doubt)
+
+
+def test_a_lone_copy_replaces_the_quorum_but_not_the_witnesses_or_the_second_round():
+    alone = {"lone_copy": (Need.MET, Need.PENDING), "quorum": (Need.PENDING, Need.MISSED), "regions": (Need.MET,)}
+    ranges = VALUES | alone | {"expected": ((),), "unconfirmed": ((),)}
+    for values in product(*ranges.values()):
+        facts = PutFacts(**dict(zip(ranges, values, strict=True)))
+        is_in_doubt = awaits_report(facts) or must_replace(facts) or lacks_something_in_its_region(facts)
+        verdict = decide(facts)
+        assert (verdict is Verdict.DONE_ALONE) == (facts.lone_copy is Need.MET and not is_in_doubt)
+        assert verdict is not Verdict.DONE and not (verdict is Verdict.WAIT and facts.has_timed_out)
 
 
 def test_no_put_waits_beyond_its_time_limit(cases):

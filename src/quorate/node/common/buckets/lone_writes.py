@@ -2,7 +2,8 @@
 
 A write is not lone if the node has *contact*: a recent answer from another host of its region
 (`replica.late_write_rules`). While w=1 writes arrive, the node keeps asking for such answers. After an idle period, a
-write waits for one, unless no member is reachable.
+write waits for one, unless no member is reachable. `when_alone=accept` needs no contact, because it writes alone only
+after the node has given up on all other hosts (`node.available.quorum_put`).
 """
 
 from collections.abc import Callable
@@ -40,7 +41,6 @@ class LoneWrites(Component):
         self._has_stopped_waiting = False
         """True if this node has given up waiting for an answer. Writes then run without delay until contact returns."""
         self._waiting_writes: list[Callable[[], None]] = []
-        self.on_lone_write: list[Callable[[], None]] = []
 
     def neighbours(self) -> tuple[int, ...]:
         """The members on the other hosts of this node's region, because the workers of a host are cut off together. If
@@ -97,8 +97,6 @@ class LoneWrites(Component):
         except Overloaded as error:
             reply(self._node.load.count_failed_put(Failure("overloaded", str(error), [], error.retry_after_ms)))
             return True
-        for listener in self.on_lone_write:
-            listener()
         return False
 
     def _on_answer(self, member: int, asked_ms: float, reply: ContactReply | None) -> None:

@@ -1,4 +1,6 @@
-"""Extends the paper's get with collections, TTLs and the detection of retried writes."""
+"""Extends the paper's get with collections, TTLs, the detection of retried writes, and `when_alone=accept`."""
+
+from msgspec.structs import replace
 
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
@@ -78,6 +80,60 @@ class ExtendedGet(GetOperation):
         self._has_refused_fallbacks = False
         """True once the get could have replied, but only with answers that may lack writes."""
         self._indirect: IndirectTally | None = None
+        self._r = r
+        self._is_alone = False
+        """True once the get makes do with this host's answers."""
+        # A get with `outcomes` continues a peer batch, which has already chosen whom to ask.
+        if bucket.accepts_alone and outcomes is None and self._must_go_on_alone():
+            self._ask_only_this_host()
+
+    def _must_go_on_alone(self) -> bool:
+        bucket = self.bucket
+        if self._is_alone or not bucket.accepts_alone or self._r > max(bucket.properties.r_before_write, bucket.w):
+            return False
+        return self.node.peers.serves_alone(bucket)
+
+    def _ask_only_this_host(self) -> None:
+        """Choose the members of a get that has not started. If this node is a replica, no fallback holds more."""
+        tally, placement = self.tally, self.placement
+        own, *others = [one for one in (*tally.awaited, *tally.unasked) if self.node.peers.shares_host(one)]
+        others = [one for one in others if one in placement.read_replicas or not placement.coordinates]
+        tally.awaited, tally.unasked = [own, *others[: self._r - 1]], others[self._r - 1 :]
+        self._give_up_on_other_hosts()
+
+    def _give_up_on_other_hosts(self) -> None:
+        """Lower r to what this host can give. "Not found" still needs the full r."""
+        tally, shares_host = self.tally, self.node.peers.shares_host
+        self._is_alone = True
+        tally.awaited = list(filter(shares_host, tally.awaited))
+        tally.unasked = list(filter(shares_host, tally.unasked))
+        tally.needed = max(1, min(tally.needed, len({*tally.answers, *tally.awaited})))
+
+    def _goes_on_alone(self) -> bool:
+        """Continue a running get alone, if this node has given up on all other hosts since it began."""
+        tally = self.tally
+        if self.answered or not (
+            self._must_go_on_alone() and (tally.answers or self.parts.ports.number in tally.awaited)
+        ):
+            return False
+        self._give_up_on_other_hosts()
+        tally.decided = False
+        self._apply_verdict(tally.verdict())
+        return True
+
+    def _lacks_hosts(self) -> bool:
+        return not self._is_alone and super()._lacks_hosts()
+
+    def _fail(self) -> None:
+        if self.id and self._goes_on_alone() and (self.answered or self._remaining_ms() > 0):
+            return
+        self.tally.needed, self.tally.decided = self._r, True
+        super()._fail()
+
+    def _restart(self) -> None:
+        if not self.answered:
+            self.tally.needed = self._r
+        super()._restart()
 
     def expects_quorum(self) -> bool:
         """True if the get lacks a quorum without fallbacks, and the expected replicas would make one up."""
@@ -171,6 +227,7 @@ class ExtendedGet(GetOperation):
         super()._on_slow(waited_ms, hedge_ms, retry_ms)
         if self._has_refused_fallbacks:
             self._apply_verdict(self.tally.verdict())
+        self._goes_on_alone()
 
     def _build_failure(self, left_ms: int) -> Failure:
         if self._has_refused_fallbacks and left_ms > 0 and (expected := self._expected_replicas()):
@@ -194,9 +251,14 @@ class ExtendedGet(GetOperation):
                 self.tally.decided = False
                 return WAIT
         now_ms = self.node.ports.clock.wall_ms()
-        return self._answer(
-            without_expired_in_context(self.node, self.key, record, result_of(record, self.key, now_ms, False), now_ms)
+        result = without_expired_in_context(
+            self.node, self.key, record, result_of(record, self.key, now_ms, False), now_ms
         )
+        if not self._is_alone:
+            return self._answer(result)
+        if result.found or self.tally.proves_absence():
+            return self._answer(replace(result, is_alone=True))
+        return self.tally.await_more_answers()
 
     def _without_late_retries(self, record: Record) -> Record:
         """Apply last-write-wins, and hide retries of replaced puts (`replica.retries.deduplication`)."""

@@ -62,7 +62,7 @@ class LateWrites(Component):
         self._prefix_lengths: list[int] = []
         self._has_served = False
         self._task = node.ports.tasks.add("late-writes", self._copy_if_due, 0)
-        lone_writes.on_lone_write.append(lambda: self._task.wake(CHECK_INTERVAL_MS))
+        self._lone_spans.on_new_span.append(lambda: self._task.wake(CHECK_INTERVAL_MS))
         node.peers.dispatch.register({ContactAsk: self._on_contact_ask, ContactReply: node.peers.dispatch.on_reply})
 
     def on_ring(self) -> None:
