@@ -179,6 +179,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} hangs"
 
+      - alert: QuorateDiskErrors
+        expr: max without (worker) (quorate_disk_errors) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} fails reads or writes"
+
       - alert: QuorateDiskSlow
         expr: max without (worker) (quorate_disk_slow) == 1
         for: 10m

@@ -212,6 +212,12 @@ class DiskReads(Protocol):
         the number of concurrent calls.
         """
 
+    def watch_errors(self, on_error: Callable[[StorageError], None]) -> None:
+        """Call `on_error` on the event loop after a read that the disk has failed. Damaged data does not count."""
+
+    def retry_failed_read(self, done: Callable[[StorageError | None], None]) -> None:
+        """Repeat the last failed read in the background, and call `done` on the event loop with its error, if any."""
+
 
 class BatchedScan(Iterator[tuple[bytes, bytes]]):
     """A forward scan that can return many rows in one call, for a third of the cost of each row."""

@@ -14,8 +14,8 @@ class Cause(IntEnum):
     """The node is no longer a member, or another process has its identity."""
     DISK_FAILED = 1
     DISK_FULL = 2
-    DISK_HUNG = 3
-    """A sync takes so long that the node has withdrawn from the cluster."""
+    WITHDRAWN = 3
+    """The disk hangs or fails, so the node has withdrawn from the cluster."""
     RESERVE_USED = 4
     """The free space would not suffice for the engine's next flush and compaction."""
     DISK_BEHIND = 5
@@ -54,6 +54,9 @@ class ReadOnlyMode:
 
     def has_cause(self, cause: Cause) -> bool:
         return cause in self._reason_by_cause
+
+    def reason_for(self, cause: Cause) -> str:
+        return self._reason_by_cause.get(cause, "")
 
     @property
     def lacks_space(self) -> bool:

@@ -263,6 +263,9 @@ class ClusterMember(Protocol):
         """Return the reason why this node is not ready for clients, or an empty string if it is ready
         (`node.admin.reports.readiness`). With a `bucket`, ask only whether it can serve that bucket."""
 
+    def is_isolated(self) -> bool:
+        """True if this node is not ready because it is cut off, or its disk is faulty."""
+
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
         """Send a message to the front ends of all other nodes. Delivery is not guaranteed."""
 

@@ -17,7 +17,7 @@ from quorate.node.available.expiry import messages as expiry
 from quorate.node.available.leases import messages as leases
 from quorate.node.available.multi_puts import messages as multi_puts
 from quorate.node.common.buckets import messages as buckets
-from quorate.node.common.disks import messages as disks
+from quorate.node.common.health import messages as health
 from quorate.node.common.introductions import messages as peers
 from quorate.node.common.limits import messages as size_limits
 from quorate.node.common.links import messages as links
@@ -50,9 +50,9 @@ CODEC: Final = Codec(
     buckets,
     consensus,
     crdt,
-    disks,
     expiry,
     groups,
+    health,
     history,
     indexes,
     leases,

@@ -7,9 +7,9 @@ import pytest
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.reports.documents import ClusterDocument
 from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
-from quorate.node.common.disks.disk_health import HUNG_SYNC_MS, UNRESPONSIVE_MS
-from quorate.node.common.disks.messages import DiskNotice, SyncProbe
-from quorate.node.common.disks.withdrawals import NOTICE_INTERVAL_MS
+from quorate.node.common.health.messages import StateNotice, SyncProbe
+from quorate.node.common.health.syncs import HUNG_SYNC_MS, UNRESPONSIVE_MS
+from quorate.node.common.health.withdrawals import NOTICE_INTERVAL_MS
 from quorate.storage.sync_timer import SLOW_SYNC_MS
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.redis_cluster import RedisCluster
@@ -138,7 +138,7 @@ def test_disks_that_are_all_slow_change_no_leader_and_no_readiness(size, sync_ms
         disk.sync_ms = sync_ms
     write_for(cluster, list(cluster.nodes), 20_000)
     assert cluster.counter("group_takeovers") == takeovers
-    assert is_whole(cluster) and not cluster.count_sent(DiskNotice)
+    assert is_whole(cluster) and not cluster.count_sent(StateNotice)
 
 
 @pytest.mark.parametrize("lines", ["KV.BUCKET c ttl=60", "FLUSHDB", "MULTI; SET b:a 1; SET b:bb 1; INCR b:c; EXEC"])
@@ -290,7 +290,7 @@ def test_a_peer_that_reconnects_does_not_use_a_withdrawn_node():
 def test_a_lost_notice_of_recovery_does_not_keep_a_node_out():
     cluster, disks = with_disks()
     hang(cluster, disks, 3)
-    cluster.drops = lambda sender, target, message: isinstance(message, DiskNotice)
+    cluster.drops = lambda sender, target, message: isinstance(message, StateNotice)
     disks[3].sync_ms = 1
     cluster.run_until(lambda: is_whole(cluster), limit_ms=20_000)
 
@@ -299,7 +299,7 @@ def test_idle_workers_test_the_disk_that_their_sibling_finds_hung():
     cluster, disks = with_disks(size=6, names=[f"h{host}.{worker}" for host in (1, 2, 3) for worker in (1, 2)])
     cluster.world.run(3_000)
     disks[5].sync_ms = disks[6].sync_ms = inf
-    cluster.nodes[5].disk_health.test()
+    cluster.nodes[5].verdict.syncs.test()
     cluster.run_until(lambda: cluster.nodes[1].peers.unusable() == [5, 6], limit_ms=2 * HUNG_SYNC_MS)
 
 
@@ -308,10 +308,10 @@ def test_a_node_that_cannot_withdraw_reports_its_disk_and_still_reads(more):
     cluster, disks = with_disks(**more)
     cluster.call(1, "SET b:k v")
     disks[1].sync_ms = inf
-    cluster.nodes[1].disk_health.test()
+    cluster.nodes[1].verdict.syncs.test()
     cluster.world.run(UNRESPONSIVE_MS + 500)
     assert "disk" in cluster.nodes[1].unready_reason() and disk_states(cluster)[0] == "hung"
     assert cluster.call(1, "GET b:k") == b"v"
-    assert not cluster.count_sent((DiskNotice, SyncProbe))
+    assert not cluster.count_sent((StateNotice, SyncProbe))
     disks[1].sync_ms = 1
     cluster.run_until(lambda: is_whole(cluster), limit_ms=1_000)

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from quorate.node.common.disks.disk_health import HUNG_SYNC_MS
+from quorate.node.common.health.syncs import HUNG_SYNC_MS
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.table_cluster import TABLE, TableCluster, item
 from tests.support.protocols.command_examples import lines_of
@@ -19,7 +19,7 @@ def withdraw(cluster, number):
     cluster.talking.update(cluster.nodes)
     cluster.world.run(1_000)
     cluster.engines[number].held_syncs = []
-    cluster.nodes[number].disk_health.test()
+    cluster.nodes[number].verdict.syncs.test()
     cluster.world.run(HUNG_SYNC_MS + 2_000)
 
 

@@ -134,6 +134,8 @@ class DictEngine:
         self.report = FRESH_STORE_REPORT
         self.failure: StorageError | None = None
         """The error that the engine raises while its disk is failing."""
+        self.read_failure: StorageError | None = None
+        """The error that gets and scans raise."""
         self.free = 0.5
         """The fraction of the disk that is reported as free."""
         self.reads = SlowReads(ports, ports, 0.0, 100_000)
@@ -160,6 +162,8 @@ class DictEngine:
         self.report = OpenReport(False, clean, not clean and self._witness != Witness.AGREES, self._witness)
 
     def get(self, space: Space, key: bytes) -> bytes | None:
+        if self.read_failure is not None:
+            self.reads.check(lambda: self.read_failure)
         self.reads.on_get((space, key))
         return self._data.store.get(space, key)
 
@@ -167,6 +171,8 @@ class DictEngine:
         return [self.get(space, key) for key in keys]
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        if self.read_failure is not None:
+            self.reads.check(lambda: self.read_failure)
         return self.reads.scanned(space, self._data.store.scan(space, start, end, reverse))
 
     def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:

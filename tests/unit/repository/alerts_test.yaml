@@ -331,14 +331,20 @@ tests:
           - exp_labels: {severity: critical, job: quorate, instance: a}
             exp_annotations: {summary: 2% of the disk of a is left for writes}
 
-  - name: A disk hangs or is slow. The workers of its host share one alert.
+  - name: A disk hangs, fails or is slow. The workers of its host share one alert.
     interval: 1m
     input_series:
       - {series: 'quorate_disk_hung{job="quorate", instance="a", worker="a.1"}', values: 1x15}
       - {series: 'quorate_disk_hung{job="quorate", instance="a", worker="a.2"}', values: 1x15}
       - {series: 'quorate_disk_hung{job="quorate", instance="b"}', values: 0x15}
       - {series: 'quorate_disk_slow{job="quorate", instance="b"}', values: 1x15}
+      - {series: 'quorate_disk_errors{job="quorate", instance="c"}', values: 1x15}
     alert_rule_test:
+      - alertname: QuorateDiskErrors
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: c}
+            exp_annotations: {summary: The disk of c fails reads or writes}
       - alertname: QuorateDiskHung
         eval_time: 2m
         exp_alerts:

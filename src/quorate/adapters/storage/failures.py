@@ -26,6 +26,8 @@ _ADVICE_BY_ERRNO: Final = {
 }
 _ADVICE_BY_TEXT: Final = {os.strerror(number): (number, advice) for number, advice in _ADVICE_BY_ERRNO.items()}
 _DATABASE_FILE_PATTERN: Final = re.compile(r"\d\.sst\b|MANIFEST-\d")
+_TABLE_PATH_PATTERN: Final = re.compile(r"[^/\s]+/\d+\.(?:sst|blob)\b")
+_RANGE_PATTERN: Final = re.compile(r"offset (\d+) len (\d+)")
 
 
 def is_corruption(error: Exception) -> bool:
@@ -61,6 +63,29 @@ def read_error(path: Path, error: Exception) -> StorageError:
     if is_damage(error):
         return DamagedBlock(f"a stored block in {path} is damaged: {error}", path)
     return StorageError(f"cannot read from {path}: {explain_error(error)}")
+
+
+class FailedRead:
+    """The bytes that RocksDB could not read, according to its error. A key would not do: a scan's error has none."""
+
+    def __init__(self, path: Path, error: Exception) -> None:
+        self._path = path
+        self._text = str(error)
+
+    def retry(self) -> StorageError | None:
+        """Read the bytes again, and return the error, if any. Blocks."""
+        table, span = _TABLE_PATH_PATTERN.search(self._text), _RANGE_PATTERN.search(self._text)
+        if table is None:
+            return None
+        offset, length = map(int, span.groups()) if span else (0, 1)
+        try:
+            with (self._path / table[0]).open("rb", buffering=0) as file:
+                os.pread(file.fileno(), length, offset)
+        except FileNotFoundError:
+            return None  # A compaction has replaced the file.
+        except OSError as error:
+            return read_error(self._path, OSError(f"{table[0]}: {error.strerror}"))
+        return None
 
 
 def write_error(path: Path, error: Exception) -> StorageError:

@@ -42,6 +42,12 @@ class NoDiskReads:
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
         done(row)
 
+    def watch_errors(self, on_error: Callable[[StorageError], None]) -> None:
+        pass
+
+    def retry_failed_read(self, done: Callable[[StorageError | None], None]) -> None:
+        done(None)
+
 
 class MemoryEngine:
     """Implements the `Engine` port in memory. `sync` answers through `scheduler`."""

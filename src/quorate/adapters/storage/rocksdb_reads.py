@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from queue import SimpleQueue
 from time import monotonic, thread_time
 from typing import Final
@@ -21,7 +22,9 @@ from rocksdict import Rdict
 
 from quorate._platform import RunQueueClock
 from quorate.adapters.storage.disk_speed import HANDOVER_S, DiskSpeed, ReadTimer
+from quorate.adapters.storage.failures import FailedRead, read_error
 from quorate.adapters.storage.log_sync import STOP_TIMEOUT_SECONDS, Deliver
+from quorate.base.errors import StorageError
 from quorate.base.limits import READ_THREADS_MAX
 from quorate.base.ports import Row
 
@@ -50,6 +53,8 @@ class RocksDbReads:
         self._prefetches_in_flight = 0
         self._prefetched_rows: deque[tuple[Row, Callable[[Row], None]]] = deque()
         self._is_report_due = self._has_stopped = False
+        self._failed_read: FailedRead | None = None
+        self._error_listeners: list[Callable[[StorageError], None]] = []
 
     # --- The speed of the disk ---
 
@@ -104,6 +109,29 @@ class RocksDbReads:
         self._speed.on_cold_reads(1, began_s, self.timer.wait_s(self._end_read(began_s)))
         return False
 
+    # --- Errors ---
+
+    def watch_errors(self, on_error: Callable[[StorageError], None]) -> None:
+        self._error_listeners.append(on_error)
+
+    def on_error(self, path: Path, error: Exception) -> None:
+        """Note that a read of the store in `path` has failed. Any thread may call this."""
+        self._failed_read = FailedRead(path, error)
+        for listener in self._error_listeners:
+            self._call_on_loop(partial(listener, read_error(path, error)))
+
+    def retry_failed_read(self, done: Callable[[StorageError | None], None]) -> None:
+        self._submit(partial(self._retry_failed_read, done))
+
+    def _retry_failed_read(self, done: Callable[[StorageError | None], None]) -> None:
+        failed = self._failed_read
+        self._call_on_loop(partial(done, None if failed is None else failed.retry()))
+
+    def _call_on_loop(self, callback: Callable[[], None]) -> None:
+        if not self._has_stopped:
+            with suppress(RuntimeError):  # The event loop is closed, so nothing is waiting.
+                self._deliver(callback)
+
     # --- Threads ---
 
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
@@ -151,8 +179,7 @@ class RocksDbReads:
         self._prefetched_rows.append((row, done))
         if not self._is_report_due:
             self._is_report_due = True
-            with suppress(RuntimeError):  # The event loop is closed, so no request is waiting.
-                self._deliver(self._report_prefetched_rows)
+            self._call_on_loop(self._report_prefetched_rows)
 
     def _report_prefetched_rows(self) -> None:
         self._is_report_due = False

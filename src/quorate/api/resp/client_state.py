@@ -84,6 +84,14 @@ class ClientState:
         """Return the node whose replica this node is for this client, or None if its role is master."""
         return self.server.sentinel.other_master(self.database) if self.expects_replica else None
 
+    def lost_master(self) -> Member | None:
+        """Return another node if this one is isolated. It then presents itself as a replica that has lost that master,
+        which the usual health checks of load balancers reject."""
+        store = self.server.store
+        if not store.is_isolated():
+            return None
+        return next((one for one in store.ring().members if one.number != store.self_number()), None)
+
     def expects_sentinel(self) -> bool:
         """True if INFO must report a Sentinel. StackExchange.Redis sends SENTINEL MASTERS and INFO to every server, but
         CONFIG GET and CLIENT SETNAME only to those that it wants data from."""

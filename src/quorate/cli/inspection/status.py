@@ -83,8 +83,9 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     latencies. A worker in trouble also gets its own line. --json has more detail, and includes the output of
     `quorate transfers` and `quorate staleness`.
 
-    Exits with 1 if a node is down, is not ready, cannot vote or has a slow or hung disk, if a bucket refuses
-    requests because too few nodes are left, or if a restore is unfinished. Overload does not change the exit code.
+    Exits with 1 if a node is down, is not ready, cannot vote or has a slow or faulty disk, if a bucket refuses
+    requests because too few nodes are left, or if a restore is unfinished. Overload and a far host do not change the
+    exit code.
     """
     with cluster.link() as link:
         status = link.call(ShowStatus())

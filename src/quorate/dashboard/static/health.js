@@ -179,6 +179,12 @@ function ofHost(cluster, { name, workers }) {
   return found;
 }
 
+/** How grave the `reason` in a node's report is. */
+function sicknessLevel(report) {
+  if (report.state === "fenced" || ["hung", "unreadable", "unwritable"].includes(report.disk_state)) return "error";
+  return report.is_far && report.state === "up" ? "info" : "warning";
+}
+
 /** The findings about `member`, which call it `name`. */
 function ofNode(cluster, member, name) {
   const found = [];
@@ -190,7 +196,7 @@ function ofNode(cluster, member, name) {
   const isRequested = faults.some((fault) => fault.isRequested);
   if (report.reason && report.state !== "unreachable" && (!isRequested || report.state === "fenced"))
     add(
-      report.state === "fenced" ? "error" : "warning",
+      sicknessLevel(report),
       `${name} is ${report.state}: ${report.reason}.`,
       "Read its log.",
     );

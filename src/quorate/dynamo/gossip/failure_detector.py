@@ -106,8 +106,8 @@ class FailureDetector:
         """Maps each bootstrapping peer to the time until which reads avoid it."""
         self.slow: dict[int, int] = {}
         """The peers that were much slower than the others at the last tick."""
-        self.slow_disks: dict[int, int] = {}
-        """The members, possibly this node too, that report a far slower disk than the others. They count as `slow`."""
+        self.demoted: dict[int, int] = {}
+        """The members, possibly this node too, that report that they are sick or far away. They count as `slow`."""
         self.distant: dict[int, float] = {}
         """The expected round trip of each peer that is farther away than `NEAR_ROUND_TRIP_MS`."""
         self.farther: dict[int, int] = {}
@@ -212,12 +212,6 @@ class FailureDetector:
         """Record that `peer` is bootstrapping, so that reads avoid it for a while."""
         self.bootstrapping[peer] = now_ms + AVOID_BOOTSTRAPPING_MS
 
-    def set_slow_disk(self, member: int, is_slow: bool) -> None:
-        if is_slow:
-            self.slow_disks[member] = 1
-        else:
-            self.slow_disks.pop(member, None)
-
     def tick(self, now_ms: float) -> None:
         """Decay all observations, and recompute which peers are slow or distant. Call it every `TICK_INTERVAL_MS`."""
         elapsed_ms = now_ms - self._ticked_at_ms
@@ -237,7 +231,7 @@ class FailureDetector:
             for peer, state in self._health_by_peer.items()
             if NEAR_ROUND_TRIP_MS < state.distance_ms < inf
         }
-        self.slow = self._find_slow_peers() | self.slow_disks
+        self.slow = self._find_slow_peers() | self.demoted
         self.farther = self._rank_farther_peers()
         if self.bootstrapping:
             self.bootstrapping = {peer: until_ms for peer, until_ms in self.bootstrapping.items() if now_ms < until_ms}
@@ -300,10 +294,12 @@ class FailureDetector:
     def due_probes(self, now_ms: float) -> list[int]:
         """Return the suspected, slow, silent and distant peers to ping now. Pings to a suspected peer back off."""
         due = []
-        unwell = {*self.suspects, *self.slow, *self.silent} & self._health_by_peer.keys()
+        unwell = {*self.suspects, *(self.slow.keys() - self.demoted.keys()), *self.silent} & self._health_by_peer.keys()
         for peer in sorted(unwell | self.distant.keys() | self.farther.keys()):
             state = self._health_by_peer[peer]
-            interval_ms = state.probe_interval_ms if peer in unwell else DISTANT_PROBE_INTERVAL_MS
+            # A demoted peer announces its own recovery.
+            calm_interval_ms = PROBE_INTERVAL_MAX_MS if peer in self.demoted else DISTANT_PROBE_INTERVAL_MS
+            interval_ms = state.probe_interval_ms if peer in unwell else calm_interval_ms
             if now_ms - state.probed_at_ms >= interval_ms:
                 state.probed_at_ms = now_ms
                 if state.suspected:

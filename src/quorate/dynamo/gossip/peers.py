@@ -22,9 +22,11 @@ TIMER_LATE_MS: Final = TICK_MS / 2
 """If the timer fires more than this late, skip the check for unresponsive peers: this node may be the slow one."""
 OPERATIONS_CHECKED_MAX: Final = 512
 """One check for unresponsive peers examines at most this many of the oldest requests in flight."""
-WITHDRAWN_ERROR: Final = "this node's disk hangs, so it has withdrawn from the cluster. Use another host"
+WITHDRAWN_ERROR: Final = "this node's disk is faulty, so it has withdrawn from the cluster. Use another host"
 RETURN_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
 """A member that has reconnected to this node may need this long to reach all others."""
+PROBATION_MS: Final = 60_000.0
+"""A member that has recovered gets no lead from a working leader for this long, because it may relapse."""
 
 
 class Peers:
@@ -40,6 +42,7 @@ class Peers:
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
         """Maps each member without a usable connection to the monotonic time at which the connection was lost."""
         self._returning_until_ms: dict[int, float] = {}
+        self._recovered_ms: dict[int, float] = {}
         self.requests = RequestTable(ports.clock, ports.scheduler, ports.rng, self.on_stall, self._check_silence)
         checks = Checks(view.ring.partitions, ports.clock, lambda: view.ring.last_number)
         self.dispatch = Dispatch(self.requests.pending, checks)
@@ -100,13 +103,32 @@ class Peers:
 
     def in_steady_order(self, members: tuple[int, ...]) -> list[int]:
         """Like `in_order`, but a member that is slow or briefly silent keeps its place: nodes disagree on that."""
-        ordered = [member for member in members if member not in self.disconnected]
+        ordered = [member for member in self.demoted_last(members) if member not in self.disconnected]
         suspects = self.detector.suspects
         bootstrapping = self.detector.bootstrapping
         if suspects or bootstrapping or self._returning_until_ms:
             returning = self._returning()
             ordered.sort(key=lambda member: (member in suspects, member in bootstrapping, member in returning))
         return ordered
+
+    def demoted_last(self, members: tuple[int, ...]) -> tuple[int, ...]:
+        """Move the members that are sick or far away to the end. They announce that, so all nodes agree on it."""
+        demoted = self.detector.demoted
+        return tuple(sorted(members, key=demoted.__contains__)) if demoted else members
+
+    def set_demoted(self, member: int, is_demoted: bool) -> None:
+        if is_demoted:
+            self.detector.demoted[member] = 1
+        elif self.detector.demoted.pop(member, 0):
+            self._recovered_ms = {one: at_ms for one, at_ms in self._recovered_ms.items() if one in self._view.names}
+            self._recovered_ms[member] = self._ports.clock.monotonic_ms()
+
+    def is_fit_to_lead(self, member: int) -> bool:
+        """True if `member` has not been demoted for `PROBATION_MS`."""
+        if member in self.detector.demoted:
+            return False
+        recovered_ms = self._recovered_ms.get(member)
+        return recovered_ms is None or self._ports.clock.monotonic_ms() - recovered_ms >= PROBATION_MS
 
     def _returning(self) -> dict[int, float]:
         now_ms = self._ports.clock.monotonic_ms()
@@ -173,8 +195,8 @@ class Peers:
 
     @property
     def has_withdrawn(self) -> bool:
-        """True if this node's disk hangs. All peers then count as disconnected, through no fault of theirs."""
-        return self._read_only_mode.has_cause(Cause.DISK_HUNG)
+        """True if this node's disk hangs or fails. All peers then count as disconnected, through no fault of theirs."""
+        return self._read_only_mode.has_cause(Cause.WITHDRAWN)
 
     def failure(self, kind: FailureKind, message: str, missing: list[int], code: Code | None = None) -> Failure:
         """Build a `Failure` that lists the members in `missing` by name, unless this node is the cause."""

@@ -251,7 +251,10 @@ class NodeReport(Admin, frozen=True, kw_only=True):
     disk_free_fraction: float = 1.0
     disk_wait_s: float = 0.0
     disk_state: str = "healthy"
-    """`slow` if the disk syncs far more slowly than those of the other hosts, or `hung`. `reason` describes it."""
+    """`slow` if the disk syncs far more slowly than those of the other hosts, `hung`, `unreadable` or `unwritable`.
+    `reason` describes it."""
+    is_far: bool | UnsetType = UNSET
+    """True if the disk is healthy, but the host has handed over its leads because it is far from the others."""
     sync_ms: int = 0
     """The mean time of recent syncs, or the age of an unfinished one if that is greater. In steps of 20 ms."""
     connected_to: list[str] = []
@@ -301,6 +304,11 @@ class NodeReport(Admin, frozen=True, kw_only=True):
     writable_bytes: int | None = None
     """How much the disk can still take before writes are refused, if that is known."""
     auto_replace: AutoReplaceReport = field(default_factory=AutoReplaceReport)
+
+    @property
+    def has_faulty_disk(self) -> bool:
+        """True if the disk hangs or fails, so that the node may have withdrawn."""
+        return self.disk_state not in ("healthy", "slow")
 
     @property
     def has_answered(self) -> bool:

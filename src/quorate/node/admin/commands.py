@@ -36,7 +36,7 @@ from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
 from quorate.node.common.component import Reply
 from quorate.node.common.context import NodeContext
-from quorate.node.common.disks.disk_health import DiskHealth
+from quorate.node.common.health.verdict import Verdict
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.upkeep.repair.on_demand import OnDemandRepair
 from quorate.node.upkeep.restore.restoring import RestoreService
@@ -53,7 +53,7 @@ class AdminCommands:
         ring_service: RingService,
         upkeep: Upkeep,
         groups: Groups,
-        disk: DiskHealth,
+        verdict: Verdict,
         writable_bytes: Callable[[], int | None],
         on_disk_failed: Callable[[StorageError], None],
     ) -> None:
@@ -62,11 +62,11 @@ class AdminCommands:
         self.repair = OnDemandRepair(node, upkeep.anti_entropy)
         self.restores = RestoreService(node)
         self.staleness = Staleness(node)
-        self.readiness = Readiness(node, ring_service.gossip.facts_of, groups, disk)
+        self.readiness = Readiness(node, ring_service.gossip.facts_of, groups, verdict)
         self.inspection = Inspection(
             node,
             probes,
-            disk,
+            verdict,
             writable_bytes=writable_bytes,
             anti_entropy=upkeep.anti_entropy.report,
             sweep=upkeep.scrub.report,

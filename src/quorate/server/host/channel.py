@@ -20,7 +20,7 @@ class Heartbeat(msgspec.Struct, frozen=True, tag=True):
     """Why the worker is not ready, or empty."""
     has_left: bool = False
     """True if the worker is no longer a member, and only hands over its last data."""
-    has_hung_disk: bool = False
+    has_faulty_disk: bool = False
     is_last_resort: bool = False
     """True if the worker is unready only because it is cut off or catching up, so that it may serve some buckets."""
 
@@ -39,7 +39,7 @@ class HostHealth(msgspec.Struct, frozen=True, tag=True):
     """The supervisor sends this to all workers when it changes. All reasons are empty on a healthy host."""
 
     unready: str = ""
-    """Why the host is not ready: it is still starting, has no ready worker, or its disk hangs."""
+    """Why the host is not ready: it is still starting, has no ready worker, or its disk is faulty."""
     degraded: str = ""
     """Describes the workers that keep failing, while the others serve."""
     unusable: str = ""

@@ -3,8 +3,8 @@
 Time is counted in the supervisor's ticks, one a second. So if the whole machine is paused, no worker seems to hang.
 
 A host becomes ready once all its workers have been ready, which paces a rolling restart. It stays ready through a
-single crash: a load balancer would otherwise disconnect the clients of all other workers. But one worker's hung disk
-makes it unready: the others share that disk, and notice nothing while they are idle.
+single crash: a load balancer would otherwise disconnect the clients of all other workers. But one worker's faulty
+disk makes it unready: the others share that disk, and notice nothing while they are idle.
 """
 
 from collections.abc import Iterable, Sequence
@@ -87,8 +87,8 @@ class WorkerHealth:
         return self._silent_s >= (limits.WORKER_HUNG_S if self.is_serving else limits.WORKER_STALLED_S)
 
     @property
-    def has_hung_disk(self) -> bool:
-        return self.heartbeat is not None and self.heartbeat.has_hung_disk
+    def has_faulty_disk(self) -> bool:
+        return self.heartbeat is not None and self.heartbeat.has_faulty_disk
 
     @property
     def keeps_exiting(self) -> bool:
@@ -121,7 +121,7 @@ def judge_host(workers: Sequence[WorkerHealth]) -> HostHealth:
     awaited = [worker for worker in needed if not worker.was_ready and not worker.keeps_exiting]
     if not any(worker.is_ready for worker in workers):
         awaited = list(workers)
-    stuck = next((worker for worker in needed if worker.has_hung_disk), None)
+    stuck = next((worker for worker in needed if worker.has_faulty_disk), None)
     unusable = "" if stuck is None else f"{stuck.name}: {stuck.unready_reason()}"
     unready = unusable if workers else "this host has no workers"
     if awaited:

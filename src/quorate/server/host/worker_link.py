@@ -103,7 +103,7 @@ class WorkerLink:
         heartbeat = Heartbeat(
             lacking,
             has_left=not node.view.is_member,
-            has_hung_disk=bool(node.disk_health.hang()),
+            has_faulty_disk=bool(node.verdict.unfit_reason()),
             is_last_resort=bool(lacking) and not node.admin.readiness.fault(),
         )
         self._channel.send(heartbeat)

@@ -460,9 +460,8 @@ class SimEngine:
 
     def _check_read(self) -> None:
         self._check_usable()
-        failure = self._disk.failure("get")
-        if failure is not None:
-            raise failure
+        if self._disk.is_failing:
+            self.reads.check(lambda: self._disk.failure("get"))
 
     def _check_write(self) -> None:
         self._check_usable()

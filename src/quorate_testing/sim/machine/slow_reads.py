@@ -6,6 +6,7 @@ A background read takes virtual time. A read on the event loop cannot advance ti
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from quorate.base.errors import StorageError
 from quorate.base.ports import Rng, Row, Scheduler, Space, WriteOperation
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import Streams
@@ -31,6 +32,8 @@ class SlowReads:
         self.waited_ms = 0.0
         self.on_blocked: Callable[[Row], None] = lambda row: None
         """Called when a get on the event loop would block, because its row is not cached."""
+        self._on_error: Callable[[StorageError], None] = lambda error: None
+        self._present_error: Callable[[], StorageError | None] = lambda: None
 
     def set_latency(self, read_ms: float) -> None:
         """Empty the cache, and let a read take `read_ms` on average. With 0, every row counts as cached."""
@@ -50,6 +53,19 @@ class SlowReads:
             done(row)
 
         self._scheduler.call_later(self._read_ms * (0.25 + 1.5 * self._rng.random()), on_read)
+
+    def watch_errors(self, on_error: Callable[[StorageError], None]) -> None:
+        self._on_error = on_error
+
+    def retry_failed_read(self, done: Callable[[StorageError | None], None]) -> None:
+        self._scheduler.call_soon(lambda: done(self._present_error()))
+
+    def check(self, present_error: Callable[[], StorageError | None]) -> None:
+        """Report and raise `present_error()`, if there is one. A retry calls it again."""
+        if (error := present_error()) is not None:
+            self._present_error = present_error
+            self._scheduler.call_soon(lambda: self._on_error(error))
+            raise error
 
     def _add_to_cache(self, row: Row) -> None:
         if self._read_ms:

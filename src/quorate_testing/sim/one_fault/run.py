@@ -21,7 +21,7 @@ from quorate.base.options import NodeOptions
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.waits import together
 from quorate.node.available.combined_writes import IN_FLIGHT_MAX
-from quorate.node.common.disks.disk_health import HUNG_SYNC_MS
+from quorate.node.common.health.syncs import HUNG_SYNC_MS
 from quorate_testing.sim.base.fault_kinds import HUNG_DISK, SLOW_DISK
 from quorate_testing.sim.base.fault_lengths import fault_length_ms
 from quorate_testing.sim.base.founding import new_metadata, with_defaults

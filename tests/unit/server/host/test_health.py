@@ -65,7 +65,7 @@ def test_only_a_member_that_stays_unready_degrades_its_host():
 
 
 def test_one_workers_hung_disk_makes_its_host_unready_until_it_recovers():
-    busy = run(ready("h.2"), 1, Heartbeat("the disk hangs", has_hung_disk=True))
+    busy = run(ready("h.2"), 1, Heartbeat("the disk hangs", has_faulty_disk=True))
     workers = [ready("h.1"), busy]
     assert "disk" in judge_host(workers).unready and "disk" in judge_host(workers).unusable
     run(busy, 1, READY)

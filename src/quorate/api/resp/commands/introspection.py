@@ -191,11 +191,12 @@ def _matching_setting_names(names: Iterable[bytes], patterns: list[bytes]) -> li
 
 
 def role(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Reply to ROLE. Every node accepts writes, so each is a master, unless a Sentinel has listed it as a replica."""
-    master = connection.state.reported_master()
+    """Reply to ROLE. Every node is a master, unless it is isolated, or a Sentinel has listed it as a replica."""
+    lost = connection.state.lost_master()
+    master = lost or connection.state.reported_master()
     found: list[Any] = ["master", 0, []]
     if master is not None:
-        found = ["slave", *split_address(master.client_address), "connected", 0]
+        found = ["slave", *split_address(master.client_address), "connected" if lost is None else "connect", 0]
     connection.reply(replies.encode(found, connection.state.resp3))
 
 

@@ -53,14 +53,14 @@ from quorate.node.admin.reports.overload import overload_report
 from quorate.node.admin.reports.region_lag import describe_regions, region_lags
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.disks.disk_health import DiskHealth
+from quorate.node.common.health.verdict import Sickness, Verdict
 from quorate.node.common.ring.obstacles import lost_ring_vote_notice, lost_vote_notice, removal_command
 
 POSSIBLY_LOST_MS: Final = 60_000.0
 """A member that is unreachable for this long is reported as possibly lost. A restart takes less time than this."""
 NAMED_BUCKETS_MAX: Final = 32
 """The most buckets in one list of a node's report."""
-_WITHDRAWN_TEXT: Final = "they exchange no data until a hung disk recovers"
+_WITHDRAWN_TEXT: Final = "they exchange no data until a faulty disk recovers"
 
 
 async def status_reports(peers: Peers, members: Sequence[int], timeout_ms: int) -> dict[int, NodeReport]:
@@ -88,7 +88,7 @@ class Inspection(Component):
         self,
         node: NodeContext,
         probes: Probes,
-        disk: DiskHealth,
+        verdict: Verdict,
         *,
         writable_bytes: Callable[[], int | None],
         anti_entropy: Callable[[], dict[str, Any]],
@@ -101,7 +101,7 @@ class Inspection(Component):
     ) -> None:
         super().__init__(node)
         self._probes = probes
-        self._disk = disk
+        self._verdict = verdict
         self._writable_bytes = writable_bytes
         self._anti_entropy_report = anti_entropy
         self._sweep_report = sweep
@@ -135,7 +135,8 @@ class Inspection(Component):
         if state == "up" and not self._view.serves:
             state, reason = "waiting", self._rings.why_not_serving
         notices = [self._out_of_touch_advice(), self._peers.clocks.notice, lost_vote_notice(self._node)]
-        reason = "; ".join(filter(None, dict.fromkeys([reason, self._disk.fault(), *notices])))
+        reason = "; ".join(filter(None, dict.fromkeys([reason, self._verdict.describe(), *notices])))
+        sickness = self._verdict.sickness
         regions = region_lags(self._node)
         connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
         sizes = self._node.sizes.report()
@@ -158,8 +159,9 @@ class Inspection(Component):
             latency_ms=convert(latencies, dict[str, RecentLatency]),
             disk_free_fraction=self._free_disk_fraction(),
             disk_wait_s=round(self._ports.engine.reads.waited_ms / 1000, 3),
-            disk_state=self._disk.reported_state.name.lower(),
-            sync_ms=round(self._disk.sync_ms),
+            disk_state=(Sickness.NONE if sickness is Sickness.FAR else sickness).value,
+            is_far=sickness is Sickness.FAR or UNSET,
+            sync_ms=round(self._verdict.syncs.sync_ms),
             connected_to=self._peers.names(connected),
             peers=self._peers_document(),
             hints=self._kept_hints(),
@@ -328,7 +330,7 @@ class Inspection(Component):
         reached = {name: True for report in reports for name in report.connected_to}
         away_since_ms = self._ports.clock.monotonic_ms() - POSSIBLY_LOST_MS
         away = [number for number, since_ms in self._peers.disconnected.items() if since_ms <= away_since_ms]
-        witnesses = [report for report in reports if report.disk_state != "hung"]  # The others miss healthy members.
+        witnesses = [one for one in reports if not one.has_faulty_disk]  # A withdrawn node misses healthy members.
         names = {name: True for report in witnesses for name in [*report.sweep.waits_for, *report.filling_waits_for]}
         names |= {name: True for name in self._peers.names(away) if name not in reached}
         lost = [member.number for member in members if member.name in names]

@@ -23,7 +23,7 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.interface.reports.node_report import BEING_FILLED
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.disks.disk_health import DiskHealth
+from quorate.node.common.health.verdict import Verdict
 from quorate.node.common.ring.obstacles import host_names
 from quorate.node.consistent.groups.service import Groups
 
@@ -40,12 +40,12 @@ class Readiness(Component):
     """Tracks whether this node is ready for clients, and gives the reason if it is not."""
 
     def __init__(
-        self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None], groups: Groups, disk: DiskHealth
+        self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None], groups: Groups, verdict: Verdict
     ) -> None:
         super().__init__(node)
         self._gossip_facts_of = facts_of
         self._groups = groups
-        self._disk = disk
+        self._verdict = verdict
         self._was_ready = False
         """True once the node has been ready. It stays true, so that the checks made at startup do not make it unready
         again when a bucket is added or another node fails.
@@ -91,8 +91,8 @@ class Readiness(Component):
             return "this node is stopping"
         if self._read_only_mode.broken:
             return f"this node is in read-only mode: {self._read_only_mode.broken}"
-        if hang := self._disk.hang():
-            return hang
+        if unfit := self._verdict.unfit_reason():
+            return unfit
         if not self._view.serves:
             return self._rings.why_not_serving
         if not self._view.is_member:
@@ -100,6 +100,9 @@ class Readiness(Component):
         if self._view.level < FEATURE_LEVEL_MIN:
             return "the migration from an earlier release needs a majority of the members. Start them with this version"
         return ""
+
+    def is_isolated(self) -> bool:
+        return bool(self._verdict.unfit_reason()) or self._is_cut_off()
 
     def _cut_off_text(self) -> str:
         return f"too few replicas can be reached. Not connected: {self._format_member_names(self._peers.disconnected)}"

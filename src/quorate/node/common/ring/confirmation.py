@@ -12,7 +12,7 @@ from quorate.dynamo.gossip.answers import answers
 from quorate.metadata.messages import StandingAsk
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
-from quorate.node.common.disks.disk_health import reveal_hung_disks
+from quorate.node.common.health.verdict import reveal_faulty_disks
 from quorate.node.common.ring.obstacles import FAR_ANSWER_WAIT_MS
 
 CONFIRM_TIMEOUT_MS: Final = 3_000
@@ -35,9 +35,9 @@ async def wait_until_ring_spreads(node: NodeContext, version: int) -> None:
 
 
 async def answering_members(node: NodeContext, members: list[int], timeout_ms: float) -> list[int]:
-    """Return the `members` that answer. Any whose disk hangs, and so could not store a ring, has withdrawn by then."""
+    """Return the `members` that answer. Any whose disk could not store a ring has withdrawn by then."""
     found = list(await answers(node.peers, members, StandingAsk, timeout_ms))
-    await reveal_hung_disks(node, found)
+    await reveal_faulty_disks(node, found)
     return found
 
 

@@ -203,7 +203,7 @@ class RingDecisions(Component):
                 )
             )
             return
-        if (self._read_only_mode.reason and not self._view.serves) or self._read_only_mode.has_cause(Cause.DISK_HUNG):
+        if (self._read_only_mode.reason and not self._view.serves) or self._read_only_mode.has_cause(Cause.WITHDRAWN):
             self._fail_change(
                 request, base, Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}")
             )
@@ -250,7 +250,7 @@ class RingDecisions(Component):
         return ATTEMPT_TIMEOUT_MS + distance_ms + self._attempt_syncs_ms()
 
     def _attempt_syncs_ms(self) -> float:
-        if self._read_only_mode.has_cause(Cause.DISK_HUNG):
+        if self._read_only_mode.has_cause(Cause.WITHDRAWN):
             return 0.0
         return ATTEMPT_SYNCS * self._storage.sync_timer.patience_ms
 

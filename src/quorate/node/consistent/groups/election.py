@@ -8,7 +8,7 @@ leader would help in neither case. So a voter replaces a connected leader only i
   (*backs off*), twice as long after each loss.
 - The voter comes first in the group, and has been healthy for `RETAKE_LEAD_AFTER_MS`. That keeps the leaders spread
   evenly. In the default bucket's group, the master of Sentinel clients comes first, if there is one.
-- Another voter asks it to take over, because that one is stopping, has a slow disk, or cannot reach the leader.
+- Another voter asks it to take over, because that one is stopping, is sick or far away, or cannot reach the leader.
 
 Raft's round of pre-votes is not used. A voter that has lost its link to the leader sends its requests to another voter,
 which relays them while the leader answers.
@@ -134,7 +134,12 @@ class Election:
     def may_take_back(self, term_ms: float) -> bool:
         """True if this voter is fit to replace the working leader whose term began at `term_ms`."""
         tail, wait_ms = self._tail, self._backoff_factor * RETAKE_LEAD_AFTER_MS
-        if self._ports.clock.monotonic_ms() - term_ms <= wait_ms or self.has_stalled_within(wait_ms):
+        calm_since_ms = self._ports.clock.monotonic_ms() - wait_ms
+        if term_ms >= calm_since_ms or self.has_stalled_within(wait_ms):
+            return False
+        if not self._peers.is_fit_to_lead(self._ports.number):
+            return False
+        if self._peers.has_connected_since(tail.promised.proposer, calm_since_ms):
             return False
         is_overloaded = self._load.queue.timeout_ms < inf or self._silence_ms() > LEADER_SILENCE_MS
         return (

@@ -147,11 +147,13 @@ class Groups:
         """
         node, own = self._node, self._node.ports.number
         tail, leader = self._store.tails.get(voters), self.known_leader(voters)
+        if leader == own and not node.peers.is_fit_to_lead(own) and self.group_of(voters).leader is None:
+            leader = 0  # Another voter has probably taken over while this node was withdrawn.
         usable = [voter for voter in self._view.leaders.in_order(voters) if voter == leader or node.peers.usable(voter)]
         if not leader and tail is not None and tail.promised.proposer:
             usable.sort(key=lambda voter: voter == own)
-        if slow_disks := node.peers.detector.slow_disks:
-            usable.sort(key=lambda voter: voter in slow_disks)
+        if demoted := node.peers.detector.demoted:
+            usable.sort(key=lambda voter: voter in demoted)
         if leader:
             usable.sort(key=lambda voter: voter != leader)
         return usable if self.takes_part() else [voter for voter in usable if voter != own]
@@ -180,8 +182,6 @@ class Groups:
         preferred = self.preferred_leader(voters) or self._view.leaders.in_order(voters)[0]
         if preferred != node.ports.number or node.read_only_mode.no_growth_reason or self._is_stopping:
             return False
-        if preferred in node.peers.detector.slow_disks:
-            return False
         is_healthy = group.election.may_take_back(group.term_ms)
         return is_healthy and (key is None or self.loads.is_complete(key, self._view.bucket_of(key).scheme))
 
@@ -204,7 +204,7 @@ class Groups:
     def _ask_successor(self, group: Group) -> bool:
         """Ask another voter to take the lead of `group`. False if this node does not lead it, or no voter is fit."""
         successor = 0 if group.leader is None else group.leader.successor()
-        if not successor or (successor in self._node.peers.detector.slow_disks and not self._is_stopping):
+        if not successor or not (self._is_stopping or self._node.peers.is_fit_to_lead(successor)):
             return False
         self._node.peers.send(successor, Hurry(self._ring_version, group.tail.voters, group.tail.promised))
         return True
@@ -437,7 +437,7 @@ class Groups:
         now_ms = self._node.ports.clock.monotonic_ms()
         has_work = True in [group.expire(now_ms) for group in list(self.groups.values())]
         self._store.wake_readers()
-        if self._node.ports.number in self._node.peers.detector.slow_disks:
+        if self._node.ports.number in self._node.peers.detector.demoted:
             for group in self.groups.values():
                 self._ask_successor(group)
         unfinished = [*self._store.busy, *self._forgotten_tails()]

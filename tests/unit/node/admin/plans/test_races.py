@@ -11,7 +11,7 @@ from quorate.interface.store import Admin
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.paxos.protocol import Accept, Announcement, Assent, Prepare, Promise, Refusal
 from quorate.net.messages import PeerMessage
-from quorate.node.common.disks.messages import SyncProbe
+from quorate.node.common.health.messages import SyncProbe
 from quorate.node.common.ring.decisions import Change, OnDecided
 from tests.support.clusters.membership_cluster import MembershipCluster
 

@@ -218,12 +218,16 @@ async def info(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _role_fields(call: Call, title: str) -> Fields:
-    """Return the fields of a section that differ if the client takes this node for a Sentinel or a replica."""
+    """Return the fields of a section that differ if the client must take this node for a Sentinel or a replica."""
     if title == "Server" and call.state.expects_sentinel():
         return {"redis_mode": "sentinel"}
-    if title == "Replication" and (master := call.state.reported_master()) is not None:
+    if title != "Replication":
+        return {}
+    lost = call.state.lost_master()
+    if (master := lost or call.state.reported_master()) is not None:
         host, port = split_address(master.client_address)
-        return {"role": "slave", "master_host": host, "master_port": port, "master_link_status": "up"}
+        status = "up" if lost is None else "down"
+        return {"role": "slave", "master_host": host, "master_port": port, "master_link_status": status}
     return {}
 
 

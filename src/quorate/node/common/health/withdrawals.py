@@ -1,8 +1,8 @@
-"""Announces the state of this node's disk, and applies the announcements of its peers.
+"""Announces this node's state, and applies the announcements of its peers.
 
-A node whose disk hangs *withdraws*. It and its peers then act as if their connections were closed, so all that copes
-with a dead host also copes with a hung disk, and no work piles up behind the disk. The connections stay open for the
-few messages that report on the node. When it returns, both sides introduce themselves as on a new connection.
+A node whose disk hangs or fails *withdraws*. It and its peers then act as if their connections were closed, so all
+that copes with a dead host also copes with such a disk, and no work piles up behind it. The connections stay open for
+the few messages that report on the node. When it returns, both sides introduce themselves as on a new connection.
 
 Rejected: closing the connections. `quorate status` could not name the disk, and the node could not see that the others
 have come to need it. Read-only mode alone is not enough either: a ring change waits for every connected member.
@@ -14,7 +14,7 @@ from typing import Final
 
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.disks.messages import DiskNotice, DiskState
+from quorate.node.common.health.messages import HostState, StateNotice
 
 log = logging.getLogger("quorate.peer")
 
@@ -39,25 +39,25 @@ class Withdrawals(Component):
         self._barred = node.peers.dispatch.barred
         self._linked: dict[int, bool] = {}
         """The peers that the transport is connected to."""
-        self._notices: dict[int, tuple[DiskState, float]] = {}
-        """The state of each peer with a faulty disk, and when its notice expires."""
-        self.own_state = DiskState.HEALTHY
+        self._notices: dict[int, tuple[HostState, float]] = {}
+        """The state of each sick peer, and when its notice expires."""
+        self.own_state = HostState.HEALTHY
         self.on_sibling_fault: list[Callable[[], None]] = []
-        """Called when another worker of this host reports a faulty disk."""
+        """Called when another worker of this host reports that it is sick."""
         self.on_withdrawn: list[Callable[[], None]] = []
         """Called when this node withdraws, with each repeated notice, and when it returns."""
-        self._task = node.ports.tasks.add("disk-notices", self._renew_notices)
-        node.peers.dispatch.exempt.update([DiskNotice, *exempt])
-        node.peers.dispatch.register({DiskNotice: self._on_notice})
+        self._task = node.ports.tasks.add("host-notices", self._renew_notices)
+        node.peers.dispatch.exempt.update([StateNotice, *exempt])
+        node.peers.dispatch.register({StateNotice: self._on_notice})
 
-    def state_of(self, member: int) -> DiskState:
+    def state_of(self, member: int) -> HostState:
         if member == self._ports.number:
             return self.own_state
-        return self._notices[member][0] if member in self._notices else DiskState.HEALTHY
+        return self._notices[member][0] if member in self._notices else HostState.HEALTHY
 
-    def announce(self, state: DiskState) -> None:
-        """Set the state of this node's disk."""
-        if DiskState.HUNG in (self.own_state, state):
+    def announce(self, state: HostState) -> None:
+        """Set this node's state."""
+        if HostState.WITHDRAWN in (self.own_state, state):
             for listener in self.on_withdrawn:
                 listener()
         self.own_state = state
@@ -68,8 +68,8 @@ class Withdrawals(Component):
 
     def on_connected(self, member: int) -> None:
         self._linked[member] = True
-        if self.own_state is not DiskState.HEALTHY:
-            self._peers.send(member, DiskNotice(self.own_state))
+        if self.own_state is not HostState.HEALTHY:
+            self._peers.send(member, StateNotice(self.own_state))
         if self._must_bar(member):
             self._barred[member] = True
         else:
@@ -83,11 +83,11 @@ class Withdrawals(Component):
         self._stop_using(member)
 
     def _must_bar(self, member: int) -> bool:
-        return DiskState.HUNG in (self.own_state, self.state_of(member))
+        return HostState.WITHDRAWN in (self.own_state, self.state_of(member))
 
     def _apply(self, member: int) -> None:
-        """Make this node's use of `member` agree with the states of both disks."""
-        self._peers.detector.set_slow_disk(member, self.state_of(member) is DiskState.SLOW)
+        """Make this node's use of `member` agree with the states of both nodes."""
+        self._peers.set_demoted(member, self.state_of(member) is not HostState.HEALTHY)
         if member not in self._linked or self._must_bar(member) == (member in self._barred):
             return
         if member in self._barred:
@@ -97,36 +97,36 @@ class Withdrawals(Component):
             self._barred[member] = True
             self._stop_using(member)
 
-    def _on_notice(self, member: int, message: DiskNotice, age_ms: float) -> None:
+    def _on_notice(self, member: int, message: StateNotice, age_ms: float) -> None:
         is_news = message.state is not self.state_of(member)
-        if message.state is DiskState.HEALTHY:
+        if message.state is HostState.HEALTHY:
             self._notices.pop(member, None)
         else:
             self._notices[member] = (message.state, self._ports.clock.monotonic_ms() + NOTICE_LIFETIME_MS)
             self._task.wake(NOTICE_INTERVAL_MS)
         if not is_news:
             return
-        level = logging.INFO if message.state is DiskState.HEALTHY else logging.WARNING
-        log.log(level, "%s reports that its disk is %s", self._peers.names([member])[0], message.state.name.lower())
+        level = logging.INFO if message.state is HostState.HEALTHY else logging.WARNING
+        log.log(level, "%s reports that it is %s", self._peers.names([member])[0], message.state.name.lower())
         self._apply(member)
         hosts = self._view.hosts
-        if message.state is not DiskState.HEALTHY and hosts.get(member) == hosts.get(self._ports.number):
+        if message.state is not HostState.HEALTHY and hosts.get(member) == hosts.get(self._ports.number):
             for listener in self.on_sibling_fault:
                 listener()
 
     def _send_notices(self) -> None:
         for member in self._linked:
-            self._peers.send(member, DiskNotice(self.own_state))
+            self._peers.send(member, StateNotice(self.own_state))
 
     def _renew_notices(self) -> float | None:
         now_ms = self._ports.clock.monotonic_ms()
         for member in [member for member, (_, ends_ms) in self._notices.items() if ends_ms <= now_ms]:
             del self._notices[member]
             self._apply(member)
-        if self.own_state is DiskState.HUNG:
+        if self.own_state is HostState.WITHDRAWN:
             for listener in self.on_withdrawn:
                 listener()
-        if self.own_state is not DiskState.HEALTHY:
+        if self.own_state is not HostState.HEALTHY:
             self._send_notices()
         elif not self._notices:
             return None

@@ -1,0 +1,162 @@
+"""Judges whether this host is far from a majority of hosts that are close to each other.
+
+A node times a round trip to a majority of its region's hosts. If that is long, it asks other hosts to do the same.
+Hosts that are all far apart get similar times, and other regions do not count, so neither makes a host far.
+
+Load must not look like distance, or a busy leader would pass its lead to the next host, and so on. So a node counts
+only the time in which its own event loop was idle, while the others report their full time.
+
+An idle node that is not far measures nothing. A node with work pings one host every `WATCH_INTERVAL_MS`.
+
+Rejected: the failure detector's latencies. They include syncs and queues, and a group's leader records none.
+"""
+
+from collections.abc import Callable
+from math import ceil, inf
+from typing import Final, NamedTuple
+
+from quorate.base.feature_level import LEVEL_0_18
+from quorate.base.ports import Cancellable
+from quorate.dynamo.gossip.answers import answers, answers_until, serve_questions
+from quorate.dynamo.gossip.messages import Probe
+from quorate.node.common.component import Component
+from quorate.node.common.context import NodeContext
+from quorate.node.common.health.messages import NEVER_MS, DistanceProbe, DistanceReply
+
+FAR_MS: Final = 15.0
+"""A host with a shorter round trip to the majority is never far."""
+FARTHER_FACTOR: Final = 4.0
+"""A far host needs this many times as long as another host to reach a majority."""
+RECOVERY_FACTOR: Final = 1.5
+"""To stop being far, a host must be this much nearer than the limits above."""
+CONFIRMATIONS: Final = 4
+"""The result changes only after this many comparisons in a row."""
+CONFIRMATION_INTERVAL_MS: Final = 250.0
+WATCH_INTERVAL_MS: Final = 2_000.0
+DISTANT_INTERVAL_MS: Final = 5_000.0
+"""The pause after a comparison that has changed nothing, although the round trip was long."""
+IDLE_INTERVAL_MS: Final = 15_000.0
+"""An idle, far host checks this often whether it still is far."""
+_WITNESSES: Final = 2
+_PING_TIMEOUT_MS: Final = 2_000.0
+_TICK_MS: Final = 5.0
+_LATE_TICK_MS: Final = 1.5 * _TICK_MS
+_CONGESTED_BYTES: Final = 64 * 1024
+
+
+class _RoundTrip(NamedTuple):
+    elapsed_ms: float
+    """Infinite if too few hosts have answered."""
+    idle_ms: float
+    """A lower bound of the network's share."""
+    members: list[int]
+    """The members that have answered, nearest first."""
+
+
+class Distance(Component):
+    """Runs the background task `host-distance`. It calls `on_change` when `is_far` has changed."""
+
+    def __init__(self, node: NodeContext, on_change: Callable[[], None]) -> None:
+        super().__init__(node)
+        self._on_change = on_change
+        self.is_far = False
+        self.round_trip_ms = 0.0
+        """The round trip to a majority, in the last comparison that found this host far."""
+        self._contrary_results = 0
+        self._work_done: object = None
+        self._compared_ms = -inf
+        self._watches = 0
+        node.ports.tasks.add("host-distance", self._check, WATCH_INTERVAL_MS)
+        serve_questions(node.peers, DistanceProbe, self._answer_probe)
+
+    def suspect(self) -> None:
+        """Measure at the next check, even if this node is idle."""
+        self._work_done = None
+
+    async def _check(self) -> float:
+        if not self._contrary_results and not await self._is_comparison_due():
+            return WATCH_INTERVAL_MS
+        own = await self._time_majority()
+        is_far = await self._compare(own)
+        self._compared_ms = self._ports.clock.monotonic_ms()
+        if is_far:
+            self.round_trip_ms = own.elapsed_ms
+        self._contrary_results = 0 if is_far == self.is_far else self._contrary_results + 1
+        if self._contrary_results == CONFIRMATIONS:
+            self._contrary_results = 0
+            self.is_far = is_far
+            self._on_change()
+        if self._contrary_results:
+            return CONFIRMATION_INTERVAL_MS
+        return DISTANT_INTERVAL_MS if FAR_MS <= own.elapsed_ms < inf else WATCH_INTERVAL_MS
+
+    async def _is_comparison_due(self) -> bool:
+        work_done = (self._ports.engine.write_count(), self._load.measures.requests())
+        is_idle = work_done == self._work_done
+        self._work_done = work_done
+        if self.is_far:
+            return not is_idle or self._ports.clock.monotonic_ms() >= self._compared_ms + IDLE_INTERVAL_MS
+        if is_idle or self._view.level < LEVEL_0_18:
+            return False
+        members = self._other_hosts()
+        if len(members) < self._majority():
+            return False
+        self._watches += 1
+        return (await self._time_pings([members[self._watches % len(members)]], 1)).idle_ms >= FAR_MS
+
+    async def _compare(self, own: _RoundTrip) -> bool:
+        """Return True if this comparison finds the host far. The doubt that load causes favours the present result."""
+        own_ms = own.elapsed_ms * RECOVERY_FACTOR if self.is_far else own.idle_ms
+        if own.elapsed_ms == inf or own_ms < FAR_MS or (not self.is_far and self._is_congested(own.members)):
+            return False
+        # The nearest hosts may be far from the majority too, so ask the last that was needed, and one more.
+        unneeded = [member for member in self._other_hosts() if member not in own.members]
+        witnesses = [own.members[-1], *unneeded][:_WITNESSES]
+        found = await answers(self._peers, witnesses, DistanceProbe, _PING_TIMEOUT_MS)
+        return any(own_ms > FARTHER_FACTOR * reply.round_trip_ms for reply in found.values())
+
+    def _is_congested(self, members: list[int]) -> bool:
+        return any(self._ports.transport.waiting_bytes(member) >= _CONGESTED_BYTES for member in members)
+
+    async def _answer_probe(self, probe: DistanceProbe) -> DistanceReply:
+        return DistanceReply(probe.id, ceil(min((await self._time_majority()).elapsed_ms, NEVER_MS)))
+
+    def _majority(self) -> int:
+        return len({host for member, host in self._view.hosts.items() if self._view.is_near(member)}) // 2 + 1
+
+    def _other_hosts(self) -> list[int]:
+        """Return one connected member of each other host in this region."""
+        view, hosts = self._view, self._view.hosts
+        member_by_host = {
+            hosts[member]: member
+            for member in view.other_numbers
+            if view.is_near(member) and self._peers.connected(member) and hosts[member] != hosts.get(self._ports.number)
+        }
+        return list(member_by_host.values())
+
+    async def _time_majority(self) -> _RoundTrip:
+        return await self._time_pings(self._other_hosts(), self._majority() - 1)
+
+    async def _time_pings(self, members: list[int], needed: int) -> _RoundTrip:
+        """Ping `members`, and time the first `needed` answers."""
+        clock, scheduler = self._ports.clock, self._ports.scheduler
+        ticks = 0
+        began_ms = ticked_ms = clock.monotonic_ms()
+        timer: Cancellable
+
+        def tick() -> None:
+            """Count the ticks that are on time. A busy event loop runs them late."""
+            nonlocal ticks, timer, ticked_ms
+            ticks += clock.monotonic_ms() - ticked_ms < _LATE_TICK_MS
+            ticked_ms = clock.monotonic_ms()
+            timer = scheduler.call_later(_TICK_MS, tick)
+
+        timer = scheduler.call_later(_TICK_MS, tick)
+        try:
+            found = await answers_until(
+                self._ports, self._peers, members, Probe, _PING_TIMEOUT_MS, lambda found: len(found) >= needed
+            )
+        finally:
+            timer.cancel()
+        elapsed_ms = clock.monotonic_ms() - began_ms if len(found) >= needed else inf
+        return _RoundTrip(elapsed_ms, ticks * _TICK_MS, list(found))
