@@ -5,11 +5,12 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base import steps
+from quorate.base.admission.fan_out_window import FanOutWindow
 from quorate.base.errors import CallerError
 from quorate.base.limits import BULK_READ_KEYS_MAX, FAN_OUT_READ_BYTES_MAX, FAN_OUT_REQUESTS_MAX
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
-from quorate.data.session import Failed, Operation, Session, stop_if_abandoned
+from quorate.data.session import Failed, Operation, Session, size_of, stop_if_abandoned
 from quorate.dynamo.requests import GetResult
 
 _BULK_KEYS_MIN: Final = 8
@@ -20,15 +21,19 @@ otherwise block the event loop."""
 
 
 async def for_each[Item, T](
-    session: Session, items: Sequence[Item], operation: Callable[[Item], Operation[T]]
+    session: Session,
+    items: Sequence[Item],
+    operation: Callable[[Item], Operation[T]],
+    window: FanOutWindow | None = None,
 ) -> list[T]:
     """Run `operation` on each item, and return the results in order.
 
-    After a failure, it starts no more operations, waits for those in flight, and raises.
+    After a failure, it starts no more operations, waits for those in flight, and raises. An operation that is one get
+    or put can use a `window`, and must then add the bytes of its value to it.
     """
     if len(items) <= 1:
         return [await operation(item) for item in items]
-    fan_out = _FanOut(session, items, operation)
+    fan_out = _FanOut(session, items, operation, window)
     await steps.Wait(fan_out.start)
     if not fan_out.errors:
         return fan_out.results
@@ -38,14 +43,32 @@ async def for_each[Item, T](
     raise (unknown or fan_out.errors)[0]
 
 
+def new_window(session: Session) -> FanOutWindow:
+    return FanOutWindow(session.database.clock, session.database.store.pressure)
+
+
+async def read_each[T](
+    session: Session,
+    keys: Sequence[Key],
+    read: Callable[[Key], Operation[GetResult]],
+    take: Callable[[Key, GetResult], T],
+) -> list[T]:
+    """Call `read` for each key, in a window. Returns what `take` makes of each value."""
+    window = new_window(session) if len(keys) > FAN_OUT_REQUESTS_MAX else None
+
+    async def read_one(key: Key) -> T:
+        found = await read(key)
+        if window is not None:
+            window.add_bytes(size_of(found))
+        return take(key, found)
+
+    return await for_each(session, keys, read_one, window)
+
+
 async def get_each(session: Session, keys: Sequence[Key], take: Callable[[Key, GetResult], None]) -> None:
     """Get each of these distinct keys, and pass it to `take`. Many `conflicts=none` keys share their messages."""
-
-    async def get(key: Key) -> None:
-        take(key, await session.get(key))
-
     if not _may_read_in_bulk(session, keys):
-        await for_each(session, keys, get)
+        await read_each(session, keys, session.get, take)
         return
     for begin in range(0, len(keys), BULK_READ_KEYS_MAX):
         if begin:
@@ -54,7 +77,7 @@ async def get_each(session: Session, keys: Sequence[Key], take: Callable[[Key, G
         decided = await get_decided(session, some)
         for key, found in decided.items():
             take(key, found)
-        await for_each(session, [key for key in some if key not in decided], get)
+        await read_each(session, [key for key in some if key not in decided], session.get, take)
 
 
 async def get_decided(session: Session, keys: Sequence[Key]) -> dict[Key, GetResult]:
@@ -74,7 +97,14 @@ def _may_read_in_bulk(session: Session, keys: Sequence[Key]) -> bool:
 class _FanOut:
     """Tracks the running and finished operations of one `for_each`."""
 
-    def __init__(self, session: Session, items: Sequence[Any], operation: Callable[[Any], Operation[Any]]) -> None:
+    def __init__(
+        self,
+        session: Session,
+        items: Sequence[Any],
+        operation: Callable[[Any], Operation[Any]],
+        window: FanOutWindow | None,
+    ) -> None:
+        self._window = window
         self._session = session
         self._memory = session.database.memory
         may_wait = session.workspace is None or not (session.in_script or session.workspace.at_leader)
@@ -116,7 +146,9 @@ class _FanOut:
 
     def _in_flight_max(self) -> int:
         """Return the bound on concurrent operations, which drops to one while large values are being read."""
-        return 1 if self._memory.reading_bytes >= FAN_OUT_READ_BYTES_MAX else FAN_OUT_REQUESTS_MAX
+        if self._memory.reading_bytes >= FAN_OUT_READ_BYTES_MAX:
+            return 1
+        return FAN_OUT_REQUESTS_MAX if self._window is None else self._window.size
 
     async def _run_operation(self, index: int) -> None:
         try:
@@ -124,5 +156,7 @@ class _FanOut:
                 stop_if_abandoned(self._session)
             self.results[index] = await self._operation(self._items[index])
             self.succeeded_count += 1
+            if self._window is not None:
+                self._window.on_ended(1)
         except (Failed, CallerError) as error:
             self.errors.append(error)

@@ -6,10 +6,14 @@ from typing import Any
 
 import pytest
 
+from quorate.base.feature_level import LEVEL_0_18
+from quorate.data.transactions import multi_puts
 from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
+from quorate.interface.multi_puts import hash_of
+from quorate.node.available.multi_puts.messages import MultiPutsEnded
 from quorate.replica.new_versions import FirstRound, yielding_outcome
 from quorate.values.flat_writes import ForwardPut
 from quorate.values.versions.ended_entries import shared_time_entry
@@ -277,3 +281,30 @@ def test_pipelined_msets_take_effect_in_order(conflicts: str) -> None:
             expected.update(dict.fromkeys(keys, b"%d" % number))
         session_of(cluster, node).pipeline(*lines)
         assert values(cluster) == list(expected.values())
+
+
+def test_a_read_does_not_wait_for_a_paused_node_whose_write_ended_a_second_ago() -> None:
+    cluster = RedisCluster(size=3)
+    cluster.call(3, "SET b:0 0; MSET b:1 1 b:2 1; wait 1000; PING")
+    cluster.muted.add(3)
+    reader = start(cluster, 1, ["MGET b:0 b:1"])
+    cluster.world.run(100)
+    assert reader.replies() == [[b"0", b"1"]]
+
+
+def test_a_node_announces_no_ended_writes_to_the_last_release() -> None:
+    cluster = RedisCluster(size=3, level=LEVEL_0_18 - 1)
+    cluster.call(3, "MSET b:1 1 b:2 1; wait 1000; PING")
+    assert not cluster.count_sent(MultiPutsEnded)
+
+
+@pytest.mark.extended
+def test_a_read_of_the_keys_of_many_writes_is_linear(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An older multi-put is still running, so the reader must ask about each of the others."""
+    cluster, pairs, hashed = RedisCluster(size=3), 300, []
+    cluster.nodes[1].multi_puts.begin([(b"b", b"slow")], [])
+    session_of(cluster, 1).pipeline(*[f"MSET b:{at}a 1 b:{at}b 1" for at in range(pairs)])
+    monkeypatch.setattr(multi_puts, "hash_of", lambda key: hashed.append(key) or hash_of(key))
+    keys = [f"b:{at}{part}" for at in range(pairs) for part in "ab"]
+    assert session_of(cluster, 2).call("MGET", *keys) == [b"1"] * len(keys)
+    assert len(hashed) == len(keys)

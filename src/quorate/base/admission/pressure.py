@@ -20,6 +20,12 @@ class Capacity(Protocol):
 class Pressure(Protocol):
     def capacity(self) -> Capacity: ...
 
+    def room(self) -> int:
+        """How many further requests the node takes from commands on many keys, beyond their usual window."""
+
+    def idle_request_ms(self) -> float:
+        """How long a request would wait for distant nodes and for syncs if the cluster were idle."""
+
     def may_keep_waiting(self, waited_ms: float) -> bool:
         """True if a request without a deadline should go on, because the cluster is slow but not down."""
 

@@ -4,7 +4,7 @@ This is no transaction. Racing writers agree on a winner, and a reader of severa
 values it has found. But separate reads can see a part of a multi-put, and its node may fail halfway.
 """
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -14,12 +14,14 @@ from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.data import slices
-from quorate.data.fan_out import for_each, get_each
+from quorate.data.fan_out import for_each, get_each, new_window, read_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of, stop_if_abandoned
 from quorate.dynamo.requests import GetReply, GetRequest, GetResult
-from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
+from quorate.dynamo.versions.record import Context
+from quorate.interface.multi_puts import hash_of
+from quorate.values.plain.results import get_result
 from quorate.values.request_parts import value_bytes_of
 from quorate.values.requests import DataWrite, PutRequest
 from quorate.values.versions.shared_times import COUNTS_AS_READ, origin_of, shared_time_in
@@ -32,6 +34,7 @@ _KEEP_CHANGING: Final = Failure(
     [],
     10,
 )
+_ABSENT: Final = get_result(None, 0, 0)
 
 _Version = tuple[Context, bool]
 """What a read has found, and whether the key existed."""
@@ -45,10 +48,12 @@ async def overwrite(session: Session, writes: Sequence[DataWrite]) -> list[bool]
     versions = await _read_versions(session, keys)
     multi_puts = session.database.store.multi_puts
     shared_time = multi_puts.begin(keys, [context.time for context, _ in versions])
+    window = new_window(session)
 
     async def put(place: int) -> bool:
         write = writes[place]
         context, existed = versions[place]
+        window.add_bytes(value_bytes_of(write))
         session.hold(-value_bytes_of(write))  # The put accounts for the value's memory from here on.
         if context.time >= shared_time:
             # The key has a timestamp from a wrong clock. A multi-put would yield to that, so use an ordinary write.
@@ -61,7 +66,7 @@ async def overwrite(session: Session, writes: Sequence[DataWrite]) -> list[bool]
         return existed if result.outcomes in ((), (COUNTS_AS_READ,)) else result.outcomes == (1,)
 
     try:
-        return await for_each(session, range(len(writes)), put)
+        return await for_each(session, range(len(writes)), put, window)
     finally:
         multi_puts.end(shared_time)
 
@@ -71,7 +76,7 @@ async def _read_versions(session: Session, keys: list[Key]) -> list[_Version]:
     store = session.store
     r_by_bucket = {bucket: store.bucket_properties(bucket).r_before_write for bucket in dict(keys)}
 
-    async def read(key: Key) -> _Version:
+    async def read(key: Key) -> GetResult:
         request = GetRequest(*key, r_by_bucket[key[0]], session.left_ms(), True)
         found: GetResult | Failure = await steps.Wait(partial(store.get, request))
         if isinstance(found, Failure) and found.kind == "overloaded":
@@ -80,9 +85,9 @@ async def _read_versions(session: Session, keys: list[Key]) -> list[_Version]:
             raise Failed(found)
         if isinstance(found, Failure):
             found = await steps.Wait(partial(store.get, replace(request, r=1)))
-        return (found.context, found.found) if isinstance(found, GetResult) else (EMPTY_CONTEXT, False)
+        return found if isinstance(found, GetResult) else _ABSENT
 
-    return await for_each(session, keys, read)
+    return await read_each(session, keys, read, lambda _, found: (found.context, found.found))
 
 
 async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key, GetResult], None]) -> None:
@@ -124,17 +129,22 @@ async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key,
 
 
 async def _keys_to_reread(
-    session: Session, time_by_key: dict[Key, int], ended: Mapping[int, Container[Key] | None]
+    session: Session, time_by_key: dict[Key, int], ended: Mapping[int, Sequence[int] | None]
 ) -> list[Key]:
     """Return the keys of each `ended` multi-put of which the reader may have missed a part."""
     if None in ended.values():
         return list(time_by_key)
+    if not any(ended.values()):
+        return []
+    key_by_hash: dict[int, Key] = {}
+    await slices.convert_slices(
+        session, list(time_by_key), lambda keys: key_by_hash.update({hash_of(key): key for key in keys})
+    )
     again: dict[Key, None] = {}
-    for time, written in ended.items():
-        if written:
-            shared = await slices.map_in_steps(session, list(time_by_key), partial(filter, written.__contains__))
-            if any(time_by_key[key] < time for key in shared):
-                again.update(dict.fromkeys(shared))  # Read them all, because a newer multi-put may have replaced some.
+    for time, hashes in ended.items():
+        shared = [key_by_hash[one] for one in hashes or () if one in key_by_hash]
+        if any(time_by_key[key] < time for key in shared):
+            again.update(dict.fromkeys(shared))  # Read them all, because a newer multi-put may have replaced some.
     return list(again)
 
 

@@ -28,3 +28,9 @@ class MultiPutsAsk(PeerMessage, frozen=True, tag=145):
     shared_times: Annotated[list[Count], Meta(max_length=ASKED_MAX)]
 
     replies = (MultiPutsReply,)
+
+
+class MultiPutsEnded(PeerMessage, frozen=True, tag=147):
+    """Announces `MultiPutsReply.ended_before` without a question. It needs `LEVEL_0_18`."""
+
+    ended_before: Count

@@ -14,6 +14,7 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
 )
+from quorate.dynamo.load import ROUND_TRIPS_MAX
 from quorate.dynamo.parts import Parts
 from quorate.node.common.peers.node_peers import NodePeers
 from quorate.node.common.peers.outages import QUIET_MS
@@ -45,6 +46,14 @@ class NodePressure:
 
     def capacity(self) -> Capacity:
         return self._parts.load
+
+    def room(self) -> int:
+        load = self._parts.load
+        return load.limit() // 4 - load.in_flight
+
+    def idle_request_ms(self) -> float:
+        parts = self._parts
+        return ROUND_TRIPS_MAX * (parts.peers.patience_of_all_ms() + parts.storage.sync_timer.median_ms)
 
     def put_limit_ms(self, request: WriteEnvelope, size_bytes: int, changes: int) -> int:
         """A write's time limit: the client's, or else this node's, extended for size and slow disks."""

@@ -8,7 +8,6 @@ key, the coordinator discards its own intents, and the data layer retries.
 import heapq
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -33,6 +32,7 @@ from quorate.node.consistent.transactions.steps import (
     StepResult,
     ask_primary,
     convert_in_slices,
+    in_chunks,
     in_live_epoch,
     keys_per_chunk,
     send,
@@ -293,7 +293,7 @@ class _CommitAttempt:
                 *await convert_in_slices(node, puts, lambda part: [sorted(part, key=_key_name_of)]), key=_key_name_of
             )
         left = (put if type(put) is TransactionStep else with_step(put, step) for put in ordered)
-        while chunk := list(islice(left, self.chunk_keys)):
+        for chunk in in_chunks(node, left, self.chunk_keys):
             if self._elapsed_ms() > self._limit_ms:
                 return _RETRY_RESULT
             retries = bool(self.prepared) or (request.ticket > 0 and len(puts) > len(chunk))

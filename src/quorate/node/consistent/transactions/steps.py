@@ -1,14 +1,16 @@
 """Sends the steps of transactions. Each step is a put, so it reaches the key's proposer like any other write."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import batched, islice
 from typing import Final
 
+from quorate.base.admission.fan_out_window import FanOutWindow
 from quorate.base.failure import Code, Failure
-from quorate.base.limits import FAN_OUT_REQUESTS_MAX, MIB
+from quorate.base.limits import FAN_OUT_BYTES_MAX, FAN_OUT_REQUESTS_MAX, FAN_OUT_WIDE_REQUESTS_MAX
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record_types import Context
-from quorate.net.waits import Wait, pause, together
+from quorate.net.waits import Wait, concurrently, pause, together
 from quorate.node.common.context import NodeContext
 from quorate.values.intent_types import Intent, KeyName
 from quorate.values.request_parts import condition_of, step_of, value_bytes_of
@@ -19,7 +21,7 @@ from quorate.values.transactions.protocol import ABORTED, COMMITTED, OPEN
 StepResult = PutResult | Failure
 _VERDICT_BY_OUTCOMES: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
 _ITEMS_PER_STEP: Final = 2_048
-_CHUNK_BYTES: Final = 4 * MIB
+_REQUESTS_PER_STEP: Final = 256
 _REPEATS_MAX: Final = 10
 _REPEAT_AFTER_MS: Final = 20
 
@@ -42,9 +44,24 @@ async def convert_in_slices[T, U](
 
 
 def keys_per_chunk(writes: Sequence[DataWrite]) -> int:
-    """Return how many of `writes` to send at a time. Too many large values together would overload the leader."""
+    """Return the most `writes` to send at a time. Too many large values together would overload the leader."""
     size_bytes = sum([value_bytes_of(write) for write in writes])
-    return max(1, min(FAN_OUT_REQUESTS_MAX, _CHUNK_BYTES * len(writes) // max(1, size_bytes)))
+    return max(1, min(FAN_OUT_WIDE_REQUESTS_MAX, FAN_OUT_BYTES_MAX * len(writes) // max(1, size_bytes)))
+
+
+def in_chunks[T](node: NodeContext, items: Iterable[T], keys_max: int) -> Iterator[list[T]]:
+    """Divide `items` into chunks that fit a `FanOutWindow`. The caller completes each before it takes the next."""
+    left, window = iter(items), FanOutWindow(node.ports.clock, node.pressure)
+    while chunk := list(islice(left, min(window.size, keys_max))):
+        yield chunk
+        window.on_ended(len(chunk))
+
+
+async def _send_after(node: NodeContext, iterations: int, requests: Sequence[WriteRequest]) -> list[StepResult]:
+    """Let other requests run for some iterations of the event loop, and then send `requests` concurrently."""
+    for _ in range(iterations):
+        await pause(node.ports, 0)
+    return await together([send(node, request) for request in requests])
 
 
 async def send_some(node: NodeContext, requests: Sequence[WriteRequest], retries: bool) -> list[StepResult]:
@@ -52,7 +69,9 @@ async def send_some(node: NodeContext, requests: Sequence[WriteRequest], retries
     if len(requests) == 1:
         answers = [await send(node, requests[0])]
     else:
-        answers = await together([send(node, request) for request in requests])
+        parts = enumerate(batched(requests, _REQUESTS_PER_STEP, strict=False))
+        answered = await concurrently([_send_after(node, iterations, part) for iterations, part in parts])
+        answers = [answer for part in answered for answer in part]
     for repeat in range(1, _REPEATS_MAX + 1 if retries else 0):
         failed = [at for at, one in enumerate(answers) if isinstance(one, Failure) and _may_repeat(requests[at], one)]
         if not failed:
@@ -80,12 +99,15 @@ async def send_to_all(
 ) -> bool:
     """Send a step to each key, and return True if none failed. Keys in always-writable buckets are skipped."""
     all_done = True
-    for at in range(0, len(keys), chunk_keys):
-        names = [key for key in keys[at : at + chunk_keys] if node.view.bucket(key[0]).uses_consensus]
+    unpaused_count = 0
+    for some in in_chunks(node, keys, chunk_keys):
+        names = [key for key in some if node.view.bucket(key[0]).uses_consensus]
         chunk = [TransactionStep(*key, step, timeout_ms=timeout_ms) for key in names]
-        answers = await send_some(node, chunk, all_done and len(keys) > chunk_keys)
+        answers = await send_some(node, chunk, all_done and len(keys) > len(some))
         all_done = all_done and Failure not in map(type, answers)
-        if at >= _ITEMS_PER_STEP and at % _ITEMS_PER_STEP < chunk_keys:
+        unpaused_count += len(some)
+        if unpaused_count >= _ITEMS_PER_STEP:
+            unpaused_count = 0
             await pause(node.ports, 0)  # A refusal returns immediately, so pause to let other requests run.
     return all_done
 
