@@ -17,7 +17,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.commits import KEYS_MAX, NEEDS_INTENTS
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.steps import StepResult, send
-from quorate.values.elements.changes import adopts_tree, is_long, long_write_ms
+from quorate.values.elements.changes import DELETE, adopts_tree, is_long, long_write_ms
 from quorate.values.intent_types import KeyName
 from quorate.values.request_parts import changes_of, with_step
 from quorate.values.requests import (
@@ -58,13 +58,13 @@ def _may_take_steps(request: CommitRequest, primary: DataWrite) -> bool:
     if not _LARGE_KEYS_MIN <= len(request.writes) + len(request.reads) <= KEYS_MAX:
         return False
     return not adopts_tree(changes_of(primary)) and all(
-        write.condition or type(write) is PutRequest for write in request.writes
+        write.condition or type(write) is PutRequest or changes_of(write) == DELETE for write in request.writes
     )
 
 
 def _may_have_lost_needlessly(request: CommitRequest, put: TransactionWrite, result: CommitResult | Failure) -> bool:
-    """True if a commit in steps was refused although its primary is unchanged, and it overwrites keys, as an MSET does.
-    Another client may have written such a key meanwhile, which is no conflict for a commit with intents."""
+    """True if a commit in steps was refused although its primary is unchanged, and it overwrites keys, as MSET and DEL
+    do. Another client may have written such a key meanwhile, which is no conflict for a commit with intents."""
     if type(put.step) is not CommitLarge or isinstance(result, Failure) or result.done:
         return False
     is_primary_refused = (bucket_name(put.bucket), put.key) in result.refused

@@ -14,6 +14,7 @@ from quorate.values.request_parts import step_of
 from quorate.values.requests import PutRequest, WriteRequest
 from quorate.values.step_types import Apply, Commit, Prepare
 from quorate.values.transactions.protocol import CommitRequest
+from tests.support.clusters.slow_syncs import SlowSyncs
 from tests.support.clusters.transaction_cluster import TransactionCluster, rounds
 
 KEYS = [f"b:{at:02}" for at in range(12)]
@@ -251,3 +252,14 @@ def test_a_pop_from_many_keys_is_atomic_or_refused(
     cluster.run_here(1)  # A leader would read only as far as the first key with elements.
     cluster.server(1).database.transaction_keys_max = len(keys) - 1
     assert "at most" in str(client.call(pop, len(keys), *keys, end)) and client.call("EXISTS", keys[-1]) == 1
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("absent", [0, 500])
+def test_a_large_delete_in_one_group_is_one_commit_and_counts_its_keys(absent: int) -> None:
+    cluster, keys = SlowSyncs("none", anti_entropy=True), [f"b:{at:04}" for at in range(1_100)]
+    cluster.client(2).call(*mset_command("old", keys[absent:]))
+    cluster.world.run(1_000)
+    syncs, replies = cluster.pipeline(2, [["DEL", *keys]])
+    assert replies == [len(keys) - absent] and syncs <= 3
+    assert cluster.client(3).call("EXISTS", *keys) == 0
