@@ -221,6 +221,7 @@ def test_a_stopped_nearby_replica_is_detected_quickly_even_if_other_peers_are_di
 @pytest.mark.extended
 def test_an_idle_node_still_probes_distant_peers() -> None:
     cluster = cluster_with_distant_nodes()
+    cluster.world.run(10_000)  # Starting counts as work, after which a node measures its distance.
     cluster.sent.clear()
     cluster.world.run(10 * DISTANT_PROBE_INTERVAL_MS)
     probed = [target for sender, target, message in cluster.sent if sender == 1 and isinstance(message, Probe)]
