@@ -108,6 +108,20 @@ def test_a_shorter_round_trip_is_noticed_immediately_and_a_longer_one_after_a_wh
     assert (detector.slow, detector.suspects, detector.farther) == ({}, {}, {4: 1})
 
 
+@pytest.mark.parametrize(("moved", "distant"), [([2, 3, 4], [2, 3, 4]), ([2, 3], [2, 3]), ([2], [])])
+def test_distances_rise_immediately_if_most_peers_answer_even_probes_late(moved: list[int], distant: list[int]) -> None:
+    detector = detector_with_latencies({2: 0.5, 3: 0.5, 4: 0.5})
+    record_answers(detector, {2: 0.5, 3: 0.5, 4: 0.5} | dict.fromkeys(moved, 210.0), 2)
+    detector.tick(TICK_INTERVAL_MS)
+    assert detector.distant == {}, "slow disks delay answers too"
+    for now_ms in (2 * TICK_INTERVAL_MS, 3 * TICK_INTERVAL_MS):
+        for peer in detector.due_probes(now_ms):
+            detector.on_answer(peer, 210.0)
+            detector.on_network_round_trip(peer)
+        detector.tick(now_ms)
+    assert list(detector.distant) == distant
+
+
 def test_an_idle_distant_peer_keeps_its_measured_distance_and_is_probed() -> None:
     detector = detector_with_latencies(LATENCY_MS_BY_PEER)
     probed = [detector.due_probes(now_ms) for now_ms in (DISTANT_PROBE_INTERVAL_MS - 1, DISTANT_PROBE_INTERVAL_MS)]
