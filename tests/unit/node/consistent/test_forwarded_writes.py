@@ -225,11 +225,11 @@ def test_competing_proposers_both_finish_while_the_third_replica_is_paused(apart
     assert sorted(reply.outcomes for reply in scene.replies) == [(1,), (2,)]
 
 
-@pytest.mark.parametrize(("operation", "is_done"), [(0, True), (7, False)])
-def test_only_a_write_without_an_operation_id_waits_for_a_stalled_leader(operation: int, is_done: bool) -> None:
+@pytest.mark.parametrize("operation", [0, 7])
+def test_a_write_waits_for_a_stalled_leader_up_to_the_configured_limit(operation: int) -> None:
     scene = ForwardingScenario(options=NodeOptions(request_timeout_ms=30_000))
     scene.cluster.put(scene.proposer, b"k", b"first")
     scene.cluster.delay_ms[scene.proposer] = 1_500
     scene.send(PutRequest(b"b", b"k", b"value", operation=operation), scene.proposer)
     scene.cluster.world.run(10_000)
-    assert [isinstance(reply, PutResult) for reply in scene.replies] == [is_done]
+    assert [isinstance(reply, PutResult) for reply in scene.replies] == [True]

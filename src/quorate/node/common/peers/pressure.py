@@ -1,4 +1,4 @@
-"""Sizes the time limits of writes, and tells a slow cluster, for which they wait, from an outage, which they report."""
+"""Tells a slow cluster, for which requests wait, from an outage, which they report."""
 
 from collections.abc import Callable
 from functools import partial
@@ -8,20 +8,17 @@ from quorate.base.admission.limit import EXTENSION_MS, Limit
 from quorate.base.admission.pressure import Capacity
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import (
-    BYTES_PER_MS_MIN,
     COMMAND_WAIT_MS_MAX,
     KIB,
     REQUEST_TIMEOUT_DEFAULT_MS,
-    REQUEST_TIMEOUT_MAX_MS,
 )
 from quorate.dynamo.load import ROUND_TRIPS_MAX
 from quorate.dynamo.parts import Parts
 from quorate.node.common.peers.node_peers import NodePeers
 from quorate.node.common.peers.outages import QUIET_MS
 from quorate.node.common.peers.waiting_clients import ask_senders
-from quorate.values.elements.changes import long_write_ms
 from quorate.values.request_parts import is_ordinary
-from quorate.values.requests import PutRequest, WriteEnvelope
+from quorate.values.requests import WriteEnvelope
 
 RECHECK_MS: Final = 100
 """How often a request that is past its time limit checks whether to go on."""
@@ -33,8 +30,8 @@ _TIMED_OUT_MS: Final = 0.3 * REQUEST_TIMEOUT_DEFAULT_MS
 
 
 def may_outlast_limit(request: WriteEnvelope) -> bool:
-    """True if a write may outlast its time limit. It has no deadline, and no other way to resolve its outcome."""
-    has_own_rules = request.operation or request.lock_token or not is_ordinary(request)
+    """True if a write may outlast its time limit. It has no deadline, and no protocol of its own for its outcome."""
+    has_own_rules = request.lock_token or not is_ordinary(request)
     return not (request.timeout_ms or has_own_rules) and request.origin_node is None and request.delivery is None
 
 
@@ -54,24 +51,6 @@ class NodePressure:
     def idle_request_ms(self) -> float:
         parts = self._parts
         return ROUND_TRIPS_MAX * (parts.peers.patience_of_all_ms() + parts.storage.sync_timer.median_ms)
-
-    def put_limit_ms(self, request: WriteEnvelope, size_bytes: int, changes: int) -> int:
-        """A write's time limit: the client's, or else this node's, extended for size and slow disks."""
-        default_ms = self._parts.ports.options.request_timeout_ms
-        if default_ms > REQUEST_TIMEOUT_DEFAULT_MS and request.operation:
-            # Cap the configured limit for a write with a request id. Other nodes compute the write's age from its
-            # remaining time, so all nodes must assume the same limit.
-            default_ms = REQUEST_TIMEOUT_DEFAULT_MS
-        elif not request.operation:
-            default_ms += self._parts.storage.sync_timer.patience_ms
-        default_ms += size_bytes // BYTES_PER_MS_MIN
-        if changes:
-            default_ms = long_write_ms(default_ms, changes)
-        return min(request.timeout_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
-
-    def waited_ms(self, request: PutRequest, left_ms: int) -> int:
-        """How long `request` has been running, given that `left_ms` of its time limit remain."""
-        return max(0, self.put_limit_ms(request, len(request.value), 0) - left_ms)
 
     def may_keep_waiting(self, waited_ms: float) -> bool:
         if waited_ms >= COMMAND_WAIT_MS_MAX:
