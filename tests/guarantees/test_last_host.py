@@ -111,7 +111,9 @@ def test_the_last_host_deletes_and_expires_the_keys_of_its_replicas(shape):
         "EVAL return(redis.call('INCR',KEYS[1])) 1 b:n",
         "KV.PUT b:k other W 2",
         "KV.PUT b:k other STRICT",
-        "KV.GET b:k R 3",
+        "KV.GET b:k R 2",
+        "SET b:k other XX",
+        "SET b:lock v NX",
         "SET strict:k v",
     ],
 )

@@ -6,6 +6,7 @@ import pytest
 
 from quorate import BatchError, CallerError, ConditionNotMet, WrongType
 from quorate.base.limits import VALUE_BYTES_MAX_DEFAULT
+from quorate.client.write_context import WriteContext
 from tests.support.processes.cluster import PATIENT_TIMEOUT_MS
 from tests.support.processes.local_clusters import three_nodes
 from tests.support.protocols.client_flavours import connected_client
@@ -24,7 +25,7 @@ def test_many_keys_are_written_read_and_deleted(with_each_client):
             (key, value, contexts[key]) for key, value in values.items()
         ]
         assert 0 < await bucket.ttl("last") <= 600
-        assert {type(outcome) for outcome in (await bucket.delete_many(iter(values))).values()} == {str}
+        assert {type(outcome) for outcome in (await bucket.delete_many(iter(values))).values()} == {WriteContext}
         assert not any((await bucket.get_many(values)).values())
         assert await bucket.put_many({}) == await bucket.delete_many([]) == {}
 
@@ -77,7 +78,7 @@ def test_batch_calls_continue_when_a_node_is_killed():
             values = {f"k{number}": number for number in range(150)}
             await one.bucket("b").put_many(dict.fromkeys(values, "old"))
             cluster.kill("n2")
-            assert {type(outcome) for outcome in (await one.bucket("b").put_many(values)).values()} == {str}
+            assert {type(outcome) for outcome in (await one.bucket("b").put_many(values)).values()} == {WriteContext}
             assert {key: got.value for key, got in (await other.bucket("b").get_many(values)).items()} == values
 
     with three_nodes() as cluster:

@@ -67,6 +67,7 @@ elements to replies, so ignore those that you do not know.
 """
 _OPTIONS: Final = """
 - `R` and `W` override the bucket's quorums. `STRICT` excludes fallbacks.
+- A context ends with `.alone` if [the last host](../operate/quorums.md#serve-from-the-last-host) has replied.
 - `IF` takes `ABSENT`, `PRESENT` or a context, and needs a majority. An empty context means `ABSENT`.
   If the condition fails, the reply is that of `KV.GET`.
 - `IMPLIED` marks a content type that a library has derived from the value. With such a type, or none, a JSON object or

@@ -38,6 +38,7 @@ from quorate.client.values import Codec, Got, Merging, got_of_reply, merged_valu
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
+from quorate.client.write_context import WriteContext
 from quorate.dynamo.ring.buckets import ALL_REGIONS, DROP_SIBLINGS, EMPTY_SETTINGS
 from quorate.dynamo.ring.ring import Ring
 
@@ -199,7 +200,7 @@ class Bucket[Written = Any, Read = Any]:
         if_absent: bool = False,
         if_present: bool = False,
         if_context: Context | None = None,
-    ) -> str:
+    ) -> WriteContext:
         """Store `value` under `key`, and return the context that covers it.
 
         By default, the value replaces whatever the key holds. With the `context` of an earlier get or put, it replaces
@@ -317,7 +318,7 @@ class Bucket[Written = Any, Read = Any]:
         ttl: Seconds | None = None,
         timeout_ms: float | None = None,
         strict: bool = False,
-    ) -> dict[KeyT, str]:
+    ) -> dict[KeyT, WriteContext]:
         """Store each of `values` under its key, and return each key's new context.
 
         Each key succeeds or fails separately. If any fails, `BatchError` is raised, with the outcome of each. After any
@@ -359,7 +360,7 @@ class Bucket[Written = Any, Read = Any]:
         w: int | None = None,
         timeout_ms: float | None = None,
         strict: bool = False,
-    ) -> dict[KeyT, str]:
+    ) -> dict[KeyT, WriteContext]:
         """Delete `keys`, and return each key's new context. Raises `BatchError` as `put_many` does."""
         seen = contexts or {}
         writes = {
@@ -368,7 +369,9 @@ class Bucket[Written = Any, Read = Any]:
         }
         return await self._write_many(writes, timeout_ms)
 
-    async def _write_many[KeyT: Key](self, writes: dict[KeyT, Command], timeout_ms: float | None) -> dict[KeyT, str]:
+    async def _write_many[KeyT: Key](
+        self, writes: dict[KeyT, Command], timeout_ms: float | None
+    ) -> dict[KeyT, WriteContext]:
         replies = await write_all(self._calls, list(writes.values()), self._name, timeout_ms)
         outcomes: dict[KeyT, str | QuorateError] = {}
         for (key, command), reply in zip(writes.items(), replies, strict=True):
@@ -377,7 +380,7 @@ class Bucket[Written = Any, Read = Any]:
             if isinstance(reply, list):
                 outcomes[key] = not_met(command.verb, reply, self._codec, key)
             else:
-                outcomes[key] = reply.decode("ascii", "replace") if isinstance(reply, bytes) else reply
+                outcomes[key] = WriteContext(reply, "ascii", "replace") if isinstance(reply, bytes) else reply
         failed = [key for key, outcome in outcomes.items() if isinstance(outcome, QuorateError)]
         if failed:
             raise BatchError(
@@ -385,7 +388,7 @@ class Bucket[Written = Any, Read = Any]:
                 f".errors. The first is {failed[0]!r:.100}: {outcomes[failed[0]]}",
                 outcomes,
             )
-        return cast(dict[KeyT, str], outcomes)
+        return cast(dict[KeyT, WriteContext], outcomes)
 
     async def contains(self, key: Key, timeout_ms: float | None = None) -> bool:
         """True if `key` holds a value of any type. The value is not transferred."""
@@ -400,7 +403,7 @@ class Bucket[Written = Any, Read = Any]:
         strict: bool = False,
         *,
         if_context: Context | None = None,
-    ) -> str:
+    ) -> WriteContext:
         """Delete the key's values, or only those that `context` covers. Return the context that covers the deletion.
 
         `w`, `strict` and `if_context` work as in `put`.
@@ -409,7 +412,7 @@ class Bucket[Written = Any, Read = Any]:
         command = commands.delete_command(self._name, key, commands.operation_id(), context, w, strict, condition)
         return await self._write(command, key, self._codec, timeout_ms)
 
-    async def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:
+    async def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> WriteContext:
         """Run a put or delete command, and return the key's new context."""
         try:
             reply: bytes | list[Any] = await self._calls.execute(command, self._name, timeout_ms)
@@ -418,7 +421,7 @@ class Bucket[Written = Any, Read = Any]:
             raise
         if isinstance(reply, list):
             raise not_met(command.verb, reply, codec, key)
-        return reply.decode("ascii", "replace")
+        return WriteContext(reply, "ascii", "replace")
 
     async def update(
         self,

@@ -29,6 +29,7 @@ from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Context, Key, Seconds
 from quorate.client.wire.protocol import Command
+from quorate.client.write_context import WriteContext
 
 if TYPE_CHECKING:
     from os import PathLike
@@ -227,7 +228,7 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
         if_absent: bool = False,
         if_present: bool = False,
         if_context: Context | None = None,
-    ) -> str:
+    ) -> WriteContext:
         """Store `value` under `key`, and return its context. With a `context`, replace only the values seen then, and
         keep their TTL."""
         codec = codec or self._codec
@@ -251,7 +252,7 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
             finish(check_keys(self._calls, self._name, [key], timeout_ms))
         return self._write(command, key, codec, timeout_ms)
 
-    def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> str:
+    def _write(self, command: Command, key: Key, codec: Codec | None, timeout_ms: float | None) -> WriteContext:
         try:
             reply: bytes | list[Any] = self._calls.run(command, self._name, timeout_ms)
         except OutcomeUnknown as error:
@@ -259,7 +260,7 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
             raise
         if isinstance(reply, list):
             raise not_met(command.verb, reply, codec, key)
-        return reply.decode("ascii", "replace")
+        return WriteContext(reply, "ascii", "replace")
 
     def index(self, name: str) -> Index:
         return Index(self._inner.index(name))

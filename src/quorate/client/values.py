@@ -16,6 +16,7 @@ from typing import Any, Final, NoReturn, Protocol, cast
 
 from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError, WrongType
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
+from quorate.client.write_context import ALONE_SUFFIX
 
 BYTES_TYPE: Final = "application/octet-stream"
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
@@ -219,6 +220,11 @@ class Got[Read = Any]:
     def __getitem__(self, name: NoReturn) -> object:
         # No argument has the type `NoReturn`, so type checkers still report the mistake.
         raise TypeError("a Got is not the stored value: use its .value, as in bucket.get(key).value[…]")
+
+    @property
+    def is_alone(self) -> bool:
+        """True if the value may be old, because its host reaches no other (`when_alone=accept`)."""
+        return self.context.endswith(ALONE_SUFFIX)
 
     @property
     def siblings(self) -> list[Sibling]:

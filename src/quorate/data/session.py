@@ -37,7 +37,7 @@ from quorate.data.workspaces import publications
 from quorate.data.workspaces.operations import done
 from quorate.data.workspaces.publications import Message
 from quorate.data.workspaces.workspace import Workspace
-from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult, own_quorum_failure
 from quorate.interface.feeds import FeedRequest
 from quorate.interface.index_queries import EntriesRequest
 from quorate.interface.notifications.protocol import SUBSCRIBES
@@ -98,6 +98,10 @@ class Session:
         self.is_transaction_abandoned: GaveUp = never_gives_up
         """In a step of a transaction, `is_write_abandoned` of the session that began the transaction."""
         self.has_written = False
+        self.origin: Session | None = None
+        """The command's first session, if this one is a fork."""
+        self.was_alone = False
+        """True once a host has served this session or one of its forks alone (`when_alone=accept`)."""
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
         self.read_before_write: GetResult | None = None
@@ -165,6 +169,7 @@ class Session:
     def fork(self, workspace: Workspace | None = None) -> Self:
         """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
         session = self.twin()
+        session.origin = self.origin or self
         session.settings = self.settings
         session.account = self.account
         session.command = self.command
@@ -242,6 +247,10 @@ class Session:
             if type(answer) is Failure:
                 again = partial(_get_without_lease, self.store) if avoids_lease else self.store.get
                 answer = await self.retry(again, request, answer)
+            if type(answer) is GetResult and answer.is_alone:
+                (self.origin or self).was_alone = True
+                if self.settings.options.r > 1:
+                    answer = own_quorum_failure("r", self.settings.options.r)
         return raise_if_failure(answer)
 
     async def get_before_write(self, key: Key) -> GetResult:
@@ -303,6 +312,8 @@ class Session:
                 answer = BECAME_CONFLICTS_NONE
         self.hold(-size)
         result = raise_if_failure(answer)
+        if result.is_alone:
+            (self.origin or self).was_alone = True
         self.has_written = self.has_written or _may_have_changed(request, result)
         if announces and self.database.store.notifications.interest:
             await self._record_put_effects(request, result)
@@ -370,6 +381,8 @@ class Session:
             request = replace(request, publication=publication)
         send = partial(send_write, self.store.change_expiry, self._gave_up_before_writing())
         result: ExpiryResult = await self.ask(send, request)
+        if result.is_alone:
+            (self.origin or self).was_alone = True
         refused = request.strings_only and result.collection is not None
         self.has_written = self.has_written or (result.done and not refused)
         if result.done and not refused and not request.publication:

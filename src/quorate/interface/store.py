@@ -70,6 +70,8 @@ class ExpiryResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     collection: Collection | None = None
     done: bool = True
     """False if the request's conditions were not met, so that nothing was changed."""
+    is_alone: bool = False
+    """True if only one host may have the change (`when_alone=accept`)."""
 
 
 KEEPS_CHANGING: Final = Failure(

@@ -47,7 +47,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.peers.node_peers import NodePeers
 from quorate.node.common.peers.pressure import may_outlast_limit
 from quorate.node.common.requests.admission import Admission, needs_consensus_failure
-from quorate.node.common.requests.lone_replies import check_put_reply
+from quorate.node.common.requests.lone_replies import check_put_reply, mark_expiry_reply
 from quorate.node.common.writes.key_queues import KeyQueues, WaitingRequest
 from quorate.node.consistent.groups.path import GroupPath, change_consensus_expiry
 from quorate.node.consistent.local_reads import LocalReads
@@ -189,6 +189,8 @@ class Router(NodeContext):
         if self.view.has_bucket_epochs:
             request = replace(request, bucket=self.live_buckets.live_name(request.bucket))
         bucket = self.view.bucket(request.bucket)
+        if bucket.accepts_alone:
+            reply = partial(mark_expiry_reply, self, self.ports.clock.monotonic_ms(), reply)
         refusal = self._plain_path.refusal("w", bucket.w, bucket.n_max)
         refusal = refusal or self.gate.expiry_refusal(bucket, request)
         if request.conditions and not bucket.uses_consensus:

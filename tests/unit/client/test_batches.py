@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 
 from quorate import BatchError, CallerError, OutcomeUnknown, Unavailable
+from quorate.client.write_context import WriteContext
 from tests.support.protocols.client_fakes import CLOSE_CONNECTION, NEVER_REPLY, FakeCluster, parse_options
 from tests.support.protocols.client_flavours import LONG_TIMEOUT_MS, connected_client
 
@@ -52,7 +53,7 @@ def test_writes_to_a_failed_node_are_retried_elsewhere_with_the_same_ids(play, f
     async def scenario(bucket, cluster, _):
         cluster.nodes[1].script = lambda arguments: fault if arguments[0] == b"KV.PUT" else None
         outcomes = await bucket.put_many(VALUES, timeout_ms=800)
-        assert {type(outcome) for outcome in outcomes.values()} == {str}
+        assert {type(outcome) for outcome in outcomes.values()} == {WriteContext}
         assert cluster.nodes[1].sent(b"KV.PUT")
         assert len({(put[1], parse_options(put, 3)[b"OP"]) for put in cluster.sent(b"KV.PUT")}) == len(VALUES)
         assert {key: got.value for key, got in (await bucket.get_many(VALUES)).items()} == VALUES
@@ -68,7 +69,8 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
             await bucket.put_many(VALUES, timeout_ms=150)
         outcomes = raised.value.outcomes
         assert list(pickle.loads(pickle.dumps(raised.value)).errors) == ["k1", "k2"]
-        assert [type(outcome) for outcome in outcomes.values()] == [str, OutcomeUnknown, CallerError, *[str] * 27]
+        kinds = [WriteContext, OutcomeUnknown, CallerError, *[WriteContext] * 27]
+        assert [type(outcome) for outcome in outcomes.values()] == kinds
         with pytest.raises(CallerError):
             await bucket.get_many(["k0", "k2"])
         errors.clear()

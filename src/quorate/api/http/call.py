@@ -35,6 +35,7 @@ Arguments = TypeVarTuple("Arguments")
 type Request = DirectRequest | web.BaseRequest
 
 JSON_TYPE = "application/json"
+ALONE_HEADER = "Quorate-Alone"
 OUT_OF_MEMORY_MESSAGE = "other clients are using all of this node's memory for large values; retry later"
 OUT_OF_MEMORY_RETRY_MS = 1_000
 
@@ -65,6 +66,8 @@ class Call:
         """The query parameters and headers that the request has sent, by name."""
         self.document: Any = None
         """The decoded body, once `read_document` has read it. The audit log quotes it."""
+        self.was_alone = False
+        """True if the response must have `ALONE_HEADER`."""
         self.needs_turn = False
         """True while a request that uses data has yet to `take_turn`."""
 
@@ -151,6 +154,7 @@ class Call:
             result = await await_callback(steps.run, outcome)
         if isinstance(result, Failure):
             raise problem_of_failure(result)
+        self.was_alone |= session.was_alone
         return result
 
     def _session_options(self) -> Options:

@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.bodies import send
-from quorate.api.http.call import Call, Request, Response, ShortResponse, await_callback, problem_response
+from quorate.api.http.call import ALONE_HEADER, Call, Request, Response, ShortResponse, await_callback, problem_response
 from quorate.api.http.connection import HttpConnection, ServerState, head_too_large_problem
 from quorate.api.http.direct import DirectRequest
 from quorate.api.http.escapes import unescape
@@ -124,6 +124,8 @@ class Dispatcher:
             if uses_data and call.has_arrived():  # Otherwise `read_body` waits for the turn.
                 await call.take_turn()
             response = await (self._run_audited_action(route, call) if need is Need.ACTION else route.handler(call))
+            if call.was_alone:
+                response.headers[ALONE_HEADER] = "true"
             if isinstance(response, ShortResponse):
                 connection.user_counts.sent_bytes += len(response.body) if uses_data else 0
             elif uses_data:

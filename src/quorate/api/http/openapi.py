@@ -8,10 +8,11 @@ from typing import Any
 import msgspec
 
 from quorate import __version__
-from quorate.api.http.call import JSON_TYPE
+from quorate.api.http.call import ALONE_HEADER, JSON_TYPE
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import PROBLEM_TYPE, ProblemDocument
 from quorate.api.http.routing import Answer, Route
+from quorate.data.rights import Need
 
 Document = dict[str, Any]
 
@@ -26,6 +27,11 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
         "When the key expires, which is when its last value does. Absent if it never does.",
         {"type": "string", "format": "date-time"},
     ),
+    ALONE_HEADER: (
+        "Present if a host that reaches no other has served the request (`when_alone=accept`). A write then has one "
+        "copy, and a read may be old.",
+        {"type": "string", "enum": ["true"]},
+    ),
     "ETag": ("Changes whenever the response does.", {"type": "string"}),
     "Last-Modified": ("When the value was put, by its coordinator's clock.", {"type": "string"}),
     "Content-Range": ("The bytes that are sent, and the length of the value.", {"type": "string"}),
@@ -34,7 +40,7 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Location": ("The path of the new key, or the target of the redirect.", {"type": "string"}),
     "Allow": ("The allowed methods.", {"type": "string"}),
 }
-_OPTIONAL_HEADERS = ("Quorate-Expires",)
+_OPTIONAL_HEADERS = ("Quorate-Expires", ALONE_HEADER)
 _REQUEST_ID_HEADER = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
 
@@ -86,7 +92,7 @@ def _describe_operation(route: Route, answers: list[Answer], schemas: dict[Any, 
         "summary": route.summary,
         "tags": [route.group],
         "parameters": [_describe_parameter(parameter) for parameter in (*route.in_path, *route.parameters)],
-        "responses": {str(answer.status): _describe_response(answer, schemas) for answer in answers},
+        "responses": {str(answer.status): _describe_response(route, answer, schemas) for answer in answers},
     }
     if route.open:
         operation["security"] = []
@@ -122,9 +128,10 @@ def _describe_parameter(parameter: Parameter) -> Document:
     return found
 
 
-def _describe_response(answer: Answer, schemas: dict[Any, Document]) -> Document:
+def _describe_response(route: Route, answer: Answer, schemas: dict[Any, Document]) -> Document:
     headers: Document = {"Quorate-Request-Id": _REQUEST_ID_HEADER}
-    for name in answer.headers:
+    may_be_alone = route.need in (Need.READ, Need.WRITE) and answer.status < 400
+    for name in (*answer.headers, *[ALONE_HEADER] * may_be_alone):
         description, schema = _RESPONSE_HEADERS[name]
         headers[name] = {"description": description, "schema": schema, "required": name not in _OPTIONAL_HEADERS}
     found: Document = {"description": answer.description, "headers": headers}

@@ -27,6 +27,7 @@ from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_message
 from quorate.client.wire.ring_reply import level_of_reply
+from quorate.client.write_context import ALONE_SUFFIX
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
 
@@ -153,9 +154,10 @@ def get_command(
     bucket, key = _bucket_and_key(bucket, key)
     with cluster.link(patience_ms=timeout_ms) as link:
         context, rows = _get_siblings(link, _canonical_key_name(bucket, key), r, timeout_ms)
+    alone = _report_alone(context, "the value may be old")
     if len(rows) > 1:
         siblings = [sibling_fields(row) for row in rows]
-        _print_json({"bucket": bucket, "key": key, "context": context, "siblings": siblings})
+        _print_json({"bucket": bucket, "key": key, "context": context, "siblings": siblings, **alone})
         words = quote_operands(bucket, key, "MERGED")
         words = f"--context CONTEXT {words}" if words.startswith("-- ") else f"{words} --context CONTEXT"
         show_message(f"{len(rows)} concurrent values; resolve them with: quorate put {words}", err=True)
@@ -165,7 +167,7 @@ def get_command(
             _print_json({"bucket": bucket, "key": key, "context": context, "siblings": []})
         raise NotFound(f"{bucket}/{key} holds no value")
     if as_json:
-        _print_json({"bucket": bucket, "key": key, "context": context, **sibling_fields(rows[0])})
+        _print_json({"bucket": bucket, "key": key, "context": context, **sibling_fields(rows[0]), **alone})
     else:
         write_bytes(printable(rows[0][0]).encode() + b"\n" if sys.stdout.isatty() else rows[0][0])
     return OK
@@ -317,10 +319,19 @@ def _print_context(reply: bytes | list[Any], bucket: str, key: str, as_json: boo
         state = f"has another value now, with the context {context.decode()}" if rows else "does not exist"
         raise ConditionNotMet(f"nothing was written: {bucket}/{key} {state}")
     context = reply.decode()
+    alone = _report_alone(context, "the write has only one copy so far")
     if as_json:
-        _print_json({"bucket": bucket, "key": key, "context": context})
+        _print_json({"bucket": bucket, "key": key, "context": context, **alone})
     else:
         click.echo(context)
+
+
+def _report_alone(context: str, consequence: str) -> dict[str, bool]:
+    """Warn if a host has served the request alone, and return the field that says so in JSON."""
+    if not context.endswith(ALONE_SUFFIX):
+        return {}
+    show_message(f"warning: this host reaches no other, so {consequence}", err=True)
+    return {"is_alone": True}
 
 
 def _print_json(document: Any) -> None:

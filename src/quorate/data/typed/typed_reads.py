@@ -22,7 +22,7 @@ async def as_typed_value(session: Session, key: Key, found: GetResult) -> GetRes
     found = await as_one_value(session, key, found)
     if found.collection is None:
         return found
-    return GetResult(found.context, [await slices.run_in_steps(session, as_sibling(found.collection))])
+    return replace(found, siblings=[await slices.run_in_steps(session, as_sibling(found.collection))], collection=None)
 
 
 async def get_whole(session: Session, key: Key) -> GetResult:

@@ -31,6 +31,8 @@ from quorate.values.versions.contexts import without_unread_strings
 from quorate.values.versions.old_numbers import is_format_1, renumbered_context
 from quorate.values.versions.retention import SHORT_LIST_MAX
 
+ALONE_SUFFIX: Final = ".alone"
+_ALONE_SUFFIX: Final = ALONE_SUFFIX.encode()
 _TOKEN_VERSION: Final = b"\x01"
 _COMPRESSED_VERSION: Final = b"\x02"
 _CHECKSUM_BYTES: Final = 4
@@ -82,6 +84,12 @@ def context_token(context: Context, wanted_bytes_max: int = CONTEXT_TOKEN_BYTES_
     return _token_of(_TOKEN_VERSION + packed)
 
 
+def reply_token(context: Context, is_alone: bool) -> bytes:
+    """The token in a reply to KV.GET, KV.PUT or KV.DEL. A suffix leaves the reply's type as clients expect it."""
+    token = context_token(context)
+    return token + _ALONE_SUFFIX if is_alone else token
+
+
 def _token_of(payload: bytes) -> bytes:
     packed: bytes = payload + _checksum(payload)
     return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_BASE64URL)  # The slice drops the padding.
@@ -89,6 +97,7 @@ def _token_of(payload: bytes) -> bytes:
 
 def decode_context(token: str | bytes) -> Context:
     """Decode `token`. Raises `CallerError` if it is malformed."""
+    token = token.removesuffix(_ALONE_SUFFIX) if isinstance(token, bytes) else token.removesuffix(ALONE_SUFFIX)
     if not token:
         return EMPTY_CONTEXT
     if len(token) > CONTEXT_TOKEN_BYTES_MAX:

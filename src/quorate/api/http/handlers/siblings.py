@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import send
-from quorate.api.http.call import JSON_TYPE, Call, Response, ShortResponse
+from quorate.api.http.call import ALONE_HEADER, JSON_TYPE, Call, Response, ShortResponse
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument
 from quorate.api.http.preconditions import is_unchanged, parse_byte_range
 from quorate.api.http.problems import Problem
@@ -84,6 +84,8 @@ async def respond_to_get(call: Call, result: GetResult) -> Response:
     tag = tag_of_read(call, result.context, token, siblings)
     headers = VALUE_SECURITY_HEADERS.copy()
     headers["Quorate-Context"] = token
+    if call.was_alone:  # A long value is sent before its handler returns.
+        headers[ALONE_HEADER] = "true"
     headers["ETag"] = f'"{tag}"'
     modified_ms = max([sibling.time for sibling in siblings]) >> 16
     headers["Last-Modified"] = http_date(modified_ms // 1000)

@@ -52,12 +52,12 @@ from quorate.data.ttls import TTL_MS_MAX, expiring_at, inherits_ttl, uses_bucket
 from quorate.data.typed import conditional_puts, typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed, siblings_of
-from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult, own_quorum_failure
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 from quorate.values.plain.operations import AGE_ASSUMED
 from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
-from quorate.values.versions.context_tokens import context_token, decode_context
+from quorate.values.versions.context_tokens import context_token, decode_context, reply_token
 
 
 class PendingKvGet(PendingRead):
@@ -79,6 +79,8 @@ class PendingKvGet(PendingRead):
     def on_whole(self, result: GetResult | Failure) -> None:
         if not isinstance(result, GetResult):
             self.fill(replies.failure(result))
+        elif result.is_alone and self.request.r > 1:
+            self.fill(replies.failure(own_quorum_failure("r", self.request.r)))
         else:
             encode = self.special_encoder
             self.fill(encode_get_reply(result) if encode is None else encode(result))
@@ -89,7 +91,7 @@ def _encode_with_lifetimes(result: GetResult) -> bytes:
         [one.value, one.content_type.encode(), one.time >> 16, one.expiry_ms, int(uses_bucket_ttl(one))]
         for one in siblings_of(result)
     ]
-    return replies.encode([context_token(result.context), rows], False)
+    return replies.encode([reply_token(result.context, result.is_alone), rows], False)
 
 
 class PendingKvPut(PendingWrite):
@@ -105,7 +107,7 @@ class PendingKvPut(PendingWrite):
         if not isinstance(result, PutResult):
             self.fill(encode_put_failure(result))
         elif result.done or result.before is None:
-            self.fill(replies.bulk(context_token(result.context)))
+            self.fill(replies.bulk(reply_token(result.context, result.is_alone)))
         elif paged_reads.size_in_pages(result.before):
             session = FastPathSession(self)
             key = (self.request.bucket, self.request.key)
@@ -129,7 +131,7 @@ def encode_put_failure(failure: Failure) -> bytes:
 
 
 def encode_get_reply(result: GetResult) -> bytes:
-    token = context_token(result.context)
+    token = reply_token(result.context, result.is_alone)
     siblings = result.siblings or siblings_of(result)
     if len(siblings) == 1:
         return b"*2\r\n%b%b\r\n*1\r\n%b" % (bulk_header(token), token, _encode_sibling(siblings[0]))
