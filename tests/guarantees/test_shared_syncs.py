@@ -218,6 +218,23 @@ def test_joined_commands_reply_and_store_like_single_commands(seed: int) -> None
         assert abs(client.call("TTL", f"b:p{number}k") - expected_ttl) <= (expected_ttl > 0), form
 
 
+@pytest.mark.every_case
+@pytest.mark.parametrize("before", ["PING", "SET $k 5 EX 50", "SET $k text", "SADD $k m"])
+def test_an_increment_and_its_expire_reply_and_store_like_single_commands(before: str) -> None:
+    client = SlowSyncs("siblings").client(2)
+    endings = ["EXPIRE $k 100", "EXPIRE $k 900; DECR $k", "PEXPIRE $k 7000; INCR $k; EXPIRE $k 300", "EXPIRE $k 0"]
+    endings += ["EXPIRE $k soon", "EXPIRE $k 100 XX", "EXPIREAT $k 1; INCR $k", "PERSIST $k"]
+    for number, ending in enumerate(endings):
+        single, piped = [commands_of(f"{before}; INCR $k; {ending}; TTL $k", f"{tag}{number}", 1) for tag in "qp"]
+        expected = [client.pipeline(line)[0] for line in single]
+        found = [reply for part in (piped[:1], piped[1:-1], piped[-1:]) for reply in client.pipeline(*part)]
+        assert repr(found) == repr(expected), ending
+
+
+def test_an_increment_and_its_expire_take_one_sync() -> None:
+    assert SlowSyncs("siblings").pipeline(2, ["INCR b:n", "EXPIRE b:n 100"]) == (1, [1, 1])
+
+
 def test_a_batch_of_overwrites_that_all_fail_gets_their_errors_and_changes_nothing() -> None:
     client = SlowSyncs("siblings").client(2)
     invalid = ["SET b:k new EX 0", "SETEX b:k soon new"]

@@ -71,7 +71,8 @@ COMMANDS = [
     RedisRow(Route.READ_RUN, "it reads such a key", "GET {t}a; GET {t}b", "api/resp/ordering/read_runs.py:add_read"),
     RedisRow(Route.JOINED,
              "it would wait for its one always-writable key, unless it changes fields or members that no waiting "
-             "command changes", "HSET h f 1; HSET h f 2; HSET h f 3", f"{_JOINED}:join_command"),
+             "command changes; or it is an increment before its `EXPIRE`",
+             "HSET h f 1; HSET h f 2; HSET h f 3", f"{_JOINED}:join_command"),
     RedisRow(Route.MERGED, "an `MSET` would wait for always-writable keys", "MSET a 1 b 1; MSET a 2 b 2",
              f"{_JOINED}:merge_command"),
     RedisRow(Route.PROGRAM, "on `conflicts=none` keys, it is more than one get or put (`HSET` is one put)",
@@ -103,8 +104,8 @@ _RUNNER = "data/transactions/runner.py:atomically"
 OTHER_REQUESTS = [
     Row("transaction", "a program's keys are in several groups, or its leader declines it",
         "api/resp/leader/programs.py:send", _RUNNER, "MULTI; INCR c:a; INCR c:b; INCR c:d; INCR c:e; EXEC"),
-    Row("summed increments", "all joined commands add to one counter", f"{_JOINED}:_may_add_together",
-        f"{_JOINED}:_add_together", "INCR n; INCR n; INCR n"),
+    Row("summed increments", "joined commands add to one counter, and may then set its TTL",
+        f"{_JOINED}:_may_add_together", f"{_JOINED}:_add_together", "INCR n; EXPIRE n 9"),
     Row("direct HTTP", "a small request for one key, or to DynamoDB's API", "api/http/direct.py:parse_head",
         "api/http/direct_run.py:start", "GET /v1/buckets/b/keys/k", Setting.HTTP),
     Row("aiohttp", "any other HTTP request. Both kinds run the same handlers, in a session",

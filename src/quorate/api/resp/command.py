@@ -124,6 +124,8 @@ class Command:
         self.is_overwrite = self.name in _OVERWRITES
         self.may_join_run = may_share and self.on_one_key and ("put_of" in traits or self.reads_keys)
         self.may_merge = self.name == "mset"
+        self.is_increment = "amount_of" in traits
+        self.changes_ttl = "overwrite_steps" in traits and "overwrites" not in traits
 
     @property
     def arity(self) -> int:

@@ -46,6 +46,7 @@ _ARGUMENT_OVERHEAD_BYTES: Final = 48
 """The memory that Python needs for an argument, beyond its bytes."""
 _TLS_HANDSHAKE: Final = 0x16
 _HTTP_REQUEST_LINE: Final = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /\S* HTTP/1\.[01]\r?")
+_COMMAND_UP_TO_KEY: Final = re.compile(rb"\*\d\r\n\$\d\r\n(\w{1,9})\r\n\$\d{1,5}\r\n")
 _CONTROL_CHARACTERS: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _RESTORE_COMMAND: Final = b"KV.RESTORE"
 """This command's arguments are whole records, which may exceed the limit for values."""
@@ -161,6 +162,13 @@ class RequestParser:
             return waiting
         whole = self._command_bytes - max(0, self._bulk_bytes)
         return waiting + whole + len(arguments) * _ARGUMENT_OVERHEAD_BYTES
+
+    def peek_command_on(self, key: bytes) -> bytes:
+        """Return the name of the next command if it has arrived, is short, and begins with `key`. Otherwise b""."""
+        found = _COMMAND_UP_TO_KEY.match(self._data, self._position)
+        if found is None or self._commands_to_replay or not self._data.startswith(key + b"\r\n", found.end()):
+            return b""
+        return found[1]
 
     def feed(self, data: bytes) -> None:
         """Add bytes from the client. Call `next` to get the commands in them."""

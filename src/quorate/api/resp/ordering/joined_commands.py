@@ -2,7 +2,8 @@
 
 They start together, and enter a queue of their connection. Consecutive ones run as one key transaction
 (`api.resp.one_key`). None has been answered, so all may take effect at one instant. If it is refused, each runs alone,
-and so succeeds or fails as it would without a pipeline. Increments need no transaction, because their sum is one write.
+and so succeeds or fails as it would without a pipeline. Increments need no transaction, and nor do the
+EXPIREs behind them: their replies follow from one write, which has the sum and the last expiry.
 
 MSETs of several keys have a queue of their own. Consecutive ones are one multi-put, with each key's last value.
 
@@ -30,7 +31,9 @@ from quorate.data.run_command import outcome_of
 from quorate.data.session import Operation
 from quorate.data.transactions import overwrites
 from quorate.data.transactions.one_key import Access
+from quorate.data.ttls import BUCKET, TTL_MS_MAX
 from quorate.data.types import counters
+from quorate.interface.store import ExpiryRequest
 
 _COMMANDS_MAX: Final = 1_024
 _SUM_MAX: Final = 2**62
@@ -51,6 +54,8 @@ class JoinedCommand(NamedTuple):
     reply: Callable[[Any], None]
     amount: int = 0
     """What the command adds to its counter, or 0 if it is no valid increment."""
+    expiry_ms: int = BUCKET
+    """The future time that the command sets as its key's expiry, if it is an EXPIRE without a condition."""
     writes: Sequence[overwrites.Step] = ()
     """The puts of an MSET of several keys."""
 
@@ -61,7 +66,8 @@ def join_command(connection: RespConnection, command: Command, arguments: list[b
     call.command = arguments
     inside = partial(_run_inside, command, arguments)
     alone = partial(until_served, call, command.run, arguments)
-    join(JoinedCommand(call, key, access_of(command), inside, alone, call.reply, _amount_of(command, arguments)))
+    amount, expiry_ms = _amount_of(command, arguments), _expiry_of(call, command, arguments)
+    join(JoinedCommand(call, key, access_of(command), inside, alone, call.reply, amount, expiry_ms))
 
 
 def merge_command(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
@@ -89,6 +95,17 @@ def _amount_of(command: Command, arguments: list[bytes]) -> int:
         return 0
 
 
+def _expiry_of(call: Call, command: Command, arguments: list[bytes]) -> int:
+    if not command.changes_ttl or len(arguments) != 3:
+        return BUCKET
+    try:
+        (step,) = command.traits["overwrite_steps"](call, arguments)
+    except CallerError:
+        return BUCKET
+    assert isinstance(step, ExpiryRequest)
+    return step.expiry_ms if 0 < step.expiry_ms - call.now_ms() <= TTL_MS_MAX else BUCKET
+
+
 def join(command: JoinedCommand) -> None:
     """Queue a command. The queue starts when the commands that are ready now have joined it."""
     connection = command.call.connection
@@ -99,7 +116,7 @@ def join(command: JoinedCommand) -> None:
     if len(queue) > 1:
         return
     start = partial(_start_queue, connection, lane)
-    if pipeline.is_ordered and connection.flow.parser.has_more:
+    if (pipeline.is_ordered or command.amount) and connection.flow.parser.has_more:
         command.call.database.scheduler.call_soon(start)
     else:
         pipeline.key_order.after_ready(start)
@@ -158,28 +175,32 @@ async def _overwrite_together(joined: list[JoinedCommand]) -> list[Any]:
 
 
 def _may_add_together(joined: list[JoinedCommand]) -> bool:
-    """True for increments in one direction, of which one overflows only if their sum does. Each would need its own
-    keyspace event."""
-    amounts = [command.amount for command in joined]
+    """True for increments in one direction, of which one overflows only if their sum does. EXPIREs may follow the
+    first, which creates the key. Each command would need its own keyspace event."""
+    if not joined[0].amount:
+        return False
+    amounts = [command.amount for command in joined if command.expiry_ms == BUCKET]
     has_one_direction = min(amounts) > 0 or max(amounts) < 0
     has_listeners = joined[0].call.database.store.notifications.interest
     return has_one_direction and abs(sum(amounts)) <= _SUM_MAX and not has_listeners
 
 
 async def _add_together(joined: list[JoinedCommand]) -> list[Any]:
-    """Send the sum of the increments. Returns their results, or none if nothing was done."""
+    """Send the sum of the increments, with the last expiry. Returns their results, or none if nothing was done."""
     call, key = joined[0].call.fork(), joined[0].key
     amounts = [command.amount for command in joined]
-    total = await outcome_of(call, until_served(call, partial(_add, key), sum(amounts)))
+    expiry_ms = next((command.expiry_ms for command in reversed(joined) if not command.amount), BUCKET)
+    total = await outcome_of(call, until_served(call, partial(_add, key, expiry_ms), sum(amounts)))
     if isinstance(total, Failure):
         return [total] * len(joined) if total.kind == "unknown" else []
     assert isinstance(total, int), "adding an integer gives one"
     before = total - sum(amounts)
-    return [replies.integer(before + added) for added in accumulate(amounts)]
+    sums = zip(amounts, accumulate(amounts), strict=True)
+    return [replies.integer(before + added if amount else 1) for amount, added in sums]
 
 
-def _add(key: Key, call: Call, amount: int) -> Operation[int | bytes]:
-    return counters.add(call, key, amount)
+def _add(key: Key, expiry_ms: int, call: Call, amount: int) -> Operation[int | bytes]:
+    return counters.add(call, key, amount, expiry_ms)
 
 
 async def _run_together(joined: list[JoinedCommand]) -> list[Any]:

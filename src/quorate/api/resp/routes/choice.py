@@ -128,8 +128,8 @@ class Facts:
 
         # Its neighbours.
         self.waits = False
-        """True if it would wait for an earlier command on its keys. With `as_redis`, a write always does, and a read
-        does if it directly follows a write of its key."""
+        """True if it would wait for an earlier command on its keys, or is an increment before its EXPIRE. With
+        `as_redis`, a write always waits, and a read does if it directly follows a write of its key."""
         self.shares_tag = False
         """True if its neighbours probably use other keys of its `{tag}`."""
 

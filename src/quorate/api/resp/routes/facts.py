@@ -66,7 +66,8 @@ def facts_in_pipeline(connection: RespConnection, command: Command, arguments: l
     if ticket.runs_alone or not command.may_travel:
         return facts_alone(connection, command, arguments)
     follows_neighbour = streak is not None or shares_tag
-    if not follows_neighbour and not tickets.would_wait(connection, command, ticket):
+    joins_next = command.is_increment and tickets.precedes_its_expire(connection, arguments[1])
+    if not (follows_neighbour or joins_next) and not tickets.would_wait(connection, command, ticket):
         return facts_alone(connection, command, arguments)
     facts = _facts_in(Place.PIPELINED, connection, command, arguments)
     if facts.bucket is Bucket.CONSENSUS:
@@ -75,7 +76,7 @@ def facts_in_pipeline(connection: RespConnection, command: Command, arguments: l
         facts.shares_tag = shares_tag
         would_wait = not follows_neighbour or tickets.would_wait(connection, command, ticket)
         # Changes of different members share a write at their coordinator anyway, which costs less than joining them.
-        facts.waits = would_wait and not connection.pipeline.key_order.can_run_beside_waiting(ticket)
+        facts.waits = joins_next or (would_wait and not connection.pipeline.key_order.can_run_beside_waiting(ticket))
         if command.may_merge or (shares_tag and command.may_join_run):
             facts.stays_writable = _stay_writable(connection, _keys_of(connection, command, arguments, facts))
         if command.script is not None:
