@@ -1,6 +1,7 @@
 """In an always-writable bucket, a MULTI or a script on one key is atomic, and means the same as its commands alone."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -172,6 +173,45 @@ def test_a_multi_runs_again_if_its_key_has_changed(meanwhile: str, expected: lis
     client.send_multi([f"INCR {KEY}", f"TTL {KEY}"])
     cluster.before_commit(client, lambda: cluster.client(cluster.replicas[2]).pipeline(meanwhile))
     assert client.reply() == expected
+
+
+def multi_amid_puts(cluster: Cluster, commands: list[Command], puts: list[str]) -> Any:
+    """Send a MULTI, and let another client complete one of `puts` before each of its first commits arrives."""
+    client, writer = cluster.client(cluster.replicas[1]), cluster.client(cluster.replicas[0])
+    writer.call("SET", KEY, "0")
+    client.send_multi(commands)
+    for put in puts:
+        cluster.before_commit(client, partial(writer.pipeline, put))
+    return client.reply()
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("command", [f"EXPIRE {KEY} 900", f"APPEND {KEY} x", f"INCR {KEY}", f"DEL {KEY}"])
+def test_a_multi_that_sets_keep_overtaking_takes_effect_before_them(command: str, conflicts: str) -> None:
+    cluster = Cluster(f"conflicts={conflicts}")
+    assert multi_amid_puts(cluster, [f"GET {KEY}", command], [f"SET {KEY} 1", f"SET {KEY} 2"])[0] == b"1"
+    assert cluster.client(1).pipeline(f"GET {KEY}", f"TTL {KEY}") == [b"2", -1]
+
+
+def test_a_multi_does_not_vanish_behind_a_put_that_has_not_seen_it() -> None:
+    cluster = Cluster()
+    client, writer = cluster.client(cluster.replicas[1]), cluster.client(cluster.replicas[0])
+    client.send_multi([f"GET {KEY}", f"APPEND {KEY} x"])
+    cluster.before_commit(client, lambda: writer.call("SET", KEY, "1"))
+    node = cluster.replicas[0]
+    cluster.before_commit(client, lambda: cluster.put(node, b"k", b"2", cluster.get(node, b"k").context))
+    assert client.reply() == [b"2", 2]
+
+
+def test_a_multi_does_not_precede_a_set_once_its_lease_has_passed_on() -> None:
+    cluster = Cluster()
+    client, writer = cluster.client(cluster.replicas[1]), cluster.client(cluster.replicas[0])
+    client.send(("EVAL", ADD_ONE, 1, KEY))
+    cluster.before_commit(client, lambda: writer.call("SET", KEY, "1"))
+    rival = [("EVAL", ADD_ONE, 1, KEY), f"SET {KEY} 7"]
+    cluster.before_commit(client, lambda: [writer.pipeline(command) for command in rival])
+    assert client.reply() == 8
 
 
 def test_a_key_that_expires_before_the_commit_does_not_return_without_a_ttl() -> None:

@@ -14,8 +14,13 @@ Backdating the conditional write by a fixed amount would not work. It could stil
 clock, and it would lose to a delete that another region had acknowledged earlier.
 """
 
+from collections.abc import Callable
+
+from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
-from quorate.dynamo.versions.record_types import Record
+from quorate.dynamo.versions.kinds import has_blind_flag
+from quorate.dynamo.versions.record_types import TOMBSTONE, Record, VersionVector
+from quorate.dynamo.versions.version_vectors import covers
 from quorate.storage.element_types import Expiry
 from quorate.values.elements.changes import (
     REQUIRE_ABSENT,
@@ -23,9 +28,10 @@ from quorate.values.elements.changes import (
     Change,
     adopts_tree,
 )
-from quorate.values.elements.elements import expiry_elements
+from quorate.values.elements.elements import expiry_elements, has_data_elements
 from quorate.values.pages import adoption
 from quorate.values.versions.contexts import context_of
+from quorate.values.versions.losers import without_losers
 
 
 def is_conditional(changes: tuple[Change, ...]) -> bool:
@@ -46,3 +52,16 @@ def can_take_earlier_time(record: Record | None, time: int, now_ms: int) -> bool
         elif isinstance(element.value, int):
             ends.append(abs(element.value))
     return time > context_of(record).time and not any(time >> LOGICAL_BITS < end <= now_ms for end in ends)
+
+
+def is_overwritten(record: Record, read: VersionVector, after_time: int, is_near: Callable[[int], bool]) -> bool:
+    """True if `record` holds only strings that were put without a context, in this region, and beyond the clock `read`.
+    The latest must be after the HLC time `after_time`, or it may be an old write that a partition has delayed."""
+    siblings = without_losers(record.siblings)
+    if has_data_elements(record.elements) or not all(covers(read, *one.dot) for one in record.elements):
+        return False
+    for one in siblings:
+        is_set = one.kind != TOMBSTONE and has_blind_flag(one.kind)
+        if not is_set or covers(read, *one.dot) or not is_near(member_of(one.actor)):
+            return False
+    return any(one.time > after_time for one in siblings)

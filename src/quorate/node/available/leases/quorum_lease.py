@@ -435,10 +435,12 @@ class QuorumLease:
     def agreed_digest(self, r: int) -> int:
         """Return the digest of this node's record if the lease grants show that `r` replicas hold the same record, and
         otherwise `NO_PREVIOUS`. With more than two grants the digests are not trusted, because the earliest grant may
-        predate the key's last write.
+        predate the key's last write. Grants that have come after the majority do not count.
         """
-        own, granted = self._node.ports.number, self._granted_digests
-        if not self.is_held or own not in granted or len(self._replica_sets) > 1 or not r <= len(granted) <= 2:
+        if not self.is_held or len(self._replica_sets) > 1:
+            return NO_PREVIOUS
+        granted = dict(list(self._granted_digests.items())[: majority(len(self._replica_sets[0]))])
+        if self._node.ports.number not in granted or not r <= len(granted) <= 2:
             return NO_PREVIOUS
         digest = self._grantor.digest_of(self._key)
         return digest if all(found == digest for found in granted.values()) else NO_PREVIOUS

@@ -14,6 +14,7 @@ one of these steps first. After the step, the next attempt begins.
   key's first replica. Replicas then report any missed writes, and a *second round* corrects the write
   (`values.crdt.missed_writes`).
 - *Senders*: a forwarded request that has waited needs word that its client still does (`peers.waiting_clients`).
+  Over long distances, the question leaves together with the lease's request or the read.
 - *Open puts*: a write that meets a racing put waits for it to end (`node.available.merging.open_puts`).
 - *Pages*: a very large write, or a pass over a large collection, is computed in steps.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data
@@ -60,6 +61,7 @@ from quorate.node.available.leases.quorum_lease import (
     confirmation_wait_ms,
     no_majority_failure,
 )
+from quorate.node.available.merging.early_steps import EarlyStep
 from quorate.node.available.merging.open_puts import read_after_open_puts
 from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite
 from quorate.node.available.merging.put import (
@@ -80,6 +82,7 @@ from quorate.node.available.plain.put import (
 )
 from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED
 from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
+from quorate.node.common.peers.waiting_clients import ask_senders_now, is_held_up_by
 from quorate.node.common.requests.rules import rules_of
 from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.storage.commit_queue import no_waiter
@@ -153,9 +156,28 @@ class ElementOperation(PendingWrite):
         is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._peer_records)
         self._unwitnessed_removals = self._removals_lacking_replicas(bucket, placement) if is_cut_off else None
         if self._must_ask_senders():
-            node.pressure.ask_senders([one.limit for one in self._overwrites()], partial(self.advance, _ignore))
+            self._ask_senders()
             return False
         return not self._awaits_lease() and self._compute_and_send(bucket, placement, plan)
+
+    def _ask_senders(self) -> None:
+        question, then = self._early_question, partial(self.advance, _ignore)
+        if question is not None and question.is_running:
+            question.when_finished(then)
+        else:
+            self._node.pressure.ask_senders([one.limit for one in self._overwrites()], then)
+
+    def _ask_senders_early(self) -> None:
+        """Ask distant senders now, if the replicas are so far that the next step will leave their word too old."""
+        peers = self._node.peers
+        if not peers.detector.distant or (self._early_question is not None and self._early_question.is_running):
+            return
+        limits = [one.limit for one in self._overwrites() if one.request.origin_node is None]
+        limits = [limit for limit in limits if is_held_up_by(peers, limit.sender)]
+        replicas = filter(peers.usable, self._node.view.placement_of(self._key).other_read_replicas)
+        if limits and all(is_held_up_by(peers, one) for one in replicas):
+            self._early_question = EarlyStep()
+            ask_senders_now(peers, limits, self._early_question.finish)
 
     def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingChanges]:
         node = self._node
@@ -291,15 +313,20 @@ class ElementOperation(PendingWrite):
         else:
             return False
         if lease is None:
-            lease = self._new_lease()
+            lease = self._leases.new_write_lease(self._key)
+            self._use_lease(lease)
         elif not lease.is_stale():
             return False
+        self._acquire_lease(lease, timeout_ms)
+        return True
+
+    def _acquire_lease(self, lease: QuorumLease, timeout_ms: int) -> None:
+        self._ask_senders_early()
         self._is_current = False
         self._read_failure = None
         self._replicated_digest = None
         self._lacks_majority = False
         lease.acquire(timeout_ms, partial(self.advance, self._after_lease, lease))
-        return True
 
     def _after_lease(self, lease: QuorumLease) -> None:
         node = self._node
@@ -489,6 +516,7 @@ class ElementOperation(PendingWrite):
         get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if may_fail_alone else left_ms)
         get.hosts_needed = hosts_needed
         get.accepts_unsynced = r > max(w, majority(bucket.n))  # Such a read would otherwise wait for a hung disk.
+        self._ask_senders_early()
         get.start(partial(self.advance, partial(self._after_read, get)))
 
     def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:

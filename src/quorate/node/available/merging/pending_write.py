@@ -20,6 +20,7 @@ from quorate.node.available.leases.handover import Handover
 from quorate.node.available.leases.lease_rules import refused_resets
 from quorate.node.available.leases.quorum_lease import QuorumLease
 from quorate.node.available.leases.service import Leases
+from quorate.node.available.merging.early_steps import EarlyStep
 from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX
 from quorate.node.common.requests.path import Path
 from quorate.node.common.writes.key_queues import WaitingChanges
@@ -92,6 +93,8 @@ class PendingWrite:
         self._precomputation_count = self._open_put_wait_count = 0
         self._lease: QuorumLease | None = None
         self._handover: Handover | None = None
+        self._early_question: EarlyStep | None = None
+        """The question to the requests' senders that was sent together with a read, or a request for the lease."""
         self._replicated_digest: int | None = None
         """The digest of a record that W nodes are known to hold. That of a fallback is always `NO_PREVIOUS`."""
         self._lacks_majority = False
@@ -406,10 +409,9 @@ class PendingWrite:
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms() - self._node.ports.clock.monotonic_ms()))
 
-    def _new_lease(self) -> QuorumLease:
+    def _use_lease(self, lease: QuorumLease) -> None:
         self._reads_all = any(map(is_conditional, self._changes))
-        self._lease = lease = self._leases.new_write_lease(self._key)
-        return lease
+        self._lease = lease
 
     def _has_lease(self) -> bool:
         return self._lease is not None and self._lease.is_held

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.base.admission.limit import Limit
+from quorate.base.admission.limit import HELD_UP_MS, Limit
 from quorate.base.admission.pressure import Pressure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.base.node_ports import Ports
@@ -67,14 +67,24 @@ def ask_senders(peers: Peers, limits: list[Limit], then: Callable[[], None], tim
     """Call `then` once `Limit.may_write` reflects the clients of these writes. A write that may not go on is returned
     to its sender, or ends as unknown if it is stored."""
     doubtful = [limit for limit in limits if limit.is_in_doubt()]
-    if not doubtful:
+    if doubtful:
+        ask_senders_now(peers, doubtful, then, timeout_ms)
+    else:
         then()
-        return
+
+
+def is_held_up_by(peers: Peers, member: int) -> bool:
+    """True if word from a write's sender is too old after one round trip to `member`."""
+    return peers.detector.distance_ms(member) > HELD_UP_MS
+
+
+def ask_senders_now(peers: Peers, limits: list[Limit], then: Callable[[], None], timeout_ms: int = _ANSWER_MS) -> None:
+    """Like `ask_senders`, even if their last word is recent. All the writes must have a sender."""
     numbers: dict[int, list[int]] = {}
-    for limit in doubtful:
+    for limit in limits:
         numbers.setdefault(limit.sender, []).append(limit.forward_number)
         limit.on_sender_asked()
-    gather = GatherOperation(peers, timeout_ms + peers.patience_ms(numbers), partial(_on_answers, doubtful, then))
+    gather = GatherOperation(peers, timeout_ms + peers.patience_ms(numbers), partial(_on_answers, limits, then))
     gather.send({sender: WaitingAsk(gather.id, asked) for sender, asked in numbers.items()})
 
 
