@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from quorate.base.errors import PeerError
 from quorate.base.limits import CONTEXT_TOKEN_BYTES_MAX
-from quorate.base.ranges import Body, Count
+from quorate.base.ranges import Body, Count, Hash
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import PlainPutRequest
 from quorate.dynamo.versions.record import VersionVector
@@ -64,6 +64,7 @@ class FlatWrite(PlainPutRequest, frozen=True):
     inherits_expiry: bool = False
     spares_collection: bool = False
     place: RunPlace | None = None
+    sender_digest: Hash | None = None
 
 
 class ForwardPut(PeerRequest, frozen=True, tag=255):

@@ -49,7 +49,7 @@ OPTIONS = {
     "place": RunPlace(14, 1),
 }
 PUT = PutRequest(b"b", b"k", b"v", "text/plain", SEEN, 5, True, IF_UNCHANGED, b"news", 6, True, True, True, 7, {8: 1})
-CHANGE = ChangeElements(b"b", b"k", INCREMENT, SEEN, IF_UNCHANGED, b"news", 6)
+CHANGE = ChangeElements(b"b", b"k", INCREMENT, SEEN, IF_UNCHANGED, b"news", 6, 15)
 HOLD = {"token": 5, "hold_ms": 50}
 
 

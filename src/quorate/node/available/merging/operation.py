@@ -12,7 +12,7 @@ one of these steps first. After the step, the next attempt begins.
 - *Read*: the coordinator reads other replicas, because it may have missed an acknowledged write. An increment skips the
   read if the coordinator has been writing the key continuously. Assignments and DEL skip it if the coordinator is the
   key's first replica. Replicas then report any missed writes, and a *second round* corrects the write
-  (`values.crdt.missed_writes`).
+  (`values.crdt.missed_writes`). A replica that forwards a write can answer in advance (`sender_digests`).
 - *Senders*: a forwarded request that has waited needs word that its client still does (`peers.waiting_clients`).
   Over long distances, the question leaves together with the lease's request or the read.
 - *Open puts*: a write that meets a racing put waits for it to end (`node.available.merging.open_puts`).
@@ -71,6 +71,7 @@ from quorate.node.available.merging.put import (
     require_witnesses,
     unchanged_result,
 )
+from quorate.node.available.merging.sender_digests import digest_agreed_with_senders
 from quorate.node.available.plain.put import (
     ExtendedPut,
     acts_as_fallback,
@@ -90,6 +91,7 @@ from quorate.values.crdt.claims import Rivals, is_claim
 from quorate.values.crdt.missed_writes import can_skip_read, put_writers
 from quorate.values.crdt.removals import is_targeted
 from quorate.values.elements.changes import ADD, ASSIGN, is_long, keeps_expiry
+from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import is_part_of_move, needs_lease
 from quorate.values.pages.selections import LongSelection
 
@@ -158,7 +160,7 @@ class ElementOperation(PendingWrite):
         if self._must_ask_senders():
             self._ask_senders()
             return False
-        return not self._awaits_lease() and self._compute_and_send(bucket, placement, plan)
+        return not self._awaits_lease(bucket, placement) and self._compute_and_send(bucket, placement, plan)
 
     def _ask_senders(self) -> None:
         question, then = self._early_question, partial(self.advance, _ignore)
@@ -193,7 +195,7 @@ class ElementOperation(PendingWrite):
         node = self._node
         key = self._key
         has_read = self._is_current or self._read_failure is not None
-        is_first = placement.read_replicas[0] == node.ports.number
+        is_first = node.peers.demoted_last(placement.read_replicas)[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
         # `is_correctable` is true if a second round can correct the write in case it has missed earlier writes. That
         # matters even after a read, since the read may have failed.
@@ -242,10 +244,10 @@ class ElementOperation(PendingWrite):
         return False
 
     def _is_contested(self, record: Record | None) -> bool:
-        """True if this write has a claim, and should take turns with the coordinator that `record` shows."""
+        """True if this write should take turns with the coordinator that `record` shows."""
         if self._peer_records or not self._leases.contested_keys.shows_other_coordinator(record):
             return False
-        return any(map(is_claim, self._changes))
+        return self._needs_lease() or any(map(is_claim, self._changes))
 
     def _finish_unchanged(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: PreviousRecord) -> None:
         """Finish a write that changes nothing. The reply is sent only when the local record, `found`, includes all
@@ -300,13 +302,15 @@ class ElementOperation(PendingWrite):
         assert self._handover is not None
         self._handover.prepares.send(-(-self._left_ms() // 2), partial(self.advance, self._refuse_requests))
 
-    def _awaits_lease(self) -> bool:
+    def _awaits_lease(self, bucket: BucketView, placement: Placement) -> bool:
         """Start acquiring the key's lease, if the write needs one and holds no valid one. Returns True if it must
         wait."""
         lease = self._lease
         if self._peer_records:
             return False
         if self._needs_lease():
+            if lease is None and self._may_skip_lease(bucket, placement):
+                return False
             timeout_ms = self._left_ms()
         elif lease is None and self._leases.contested_keys.has(self._key) and any(map(is_claim, self._changes)):
             timeout_ms = self._leases.contested_keys.lease_timeout_ms(self._left_ms())
@@ -319,6 +323,13 @@ class ElementOperation(PendingWrite):
             return False
         self._acquire_lease(lease, timeout_ms)
         return True
+
+    def _may_skip_lease(self, bucket: BucketView, placement: Placement) -> bool:
+        """True if the write needs its lease only to change the TTL, and has no other coordinator and no read to wait
+        for. Such changes merge. Their lease excludes the moves of 0.17.0, whose clusters send no digests."""
+        if any(needs_lease(changes) and changes[0].name != EXPIRY for changes in self._changes):
+            return False
+        return not self._leases.contested_keys.has(self._key) and self._agrees_with_senders(bucket, placement)
 
     def _acquire_lease(self, lease: QuorumLease, timeout_ms: int) -> None:
         self._ask_senders_early()
@@ -504,6 +515,9 @@ class ElementOperation(PendingWrite):
 
     def _read(self, bucket: BucketView, placement: Placement) -> None:
         """Read the writes that were acknowledged before this operation began."""
+        if self._lease is None and self._agrees_with_senders(bucket, placement):
+            self.advance()
+            return
         w = self._write_quorum()
         left_ms = self._left_ms()
         r = max(bucket.properties.r_before_write, w, self._majority_needed(placement), self._full_read_quorum())
@@ -518,6 +532,16 @@ class ElementOperation(PendingWrite):
         get.accepts_unsynced = r > max(w, majority(bucket.n))  # Such a read would otherwise wait for a hung disk.
         self._ask_senders_early()
         get.start(partial(self.advance, partial(self._after_read, get)))
+
+    def _agrees_with_senders(self, bucket: BucketView, placement: Placement) -> bool:
+        """True if the digests that the requests have brought replace a read. The local record is then current."""
+        if max(bucket.properties.r_before_write, self._write_quorum()) > 2:
+            return False
+        digest = digest_agreed_with_senders(self._leases.grantor, placement, self._key, self._requests)
+        if digest is not None:
+            self._is_current = True
+            self._replicated_digest = digest
+        return digest is not None
 
     def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:
         is_same_ring = self._node.view.version == get.version

@@ -21,6 +21,7 @@ from quorate.node.available.leases.move_locks import first_region_extra_ms, need
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.key_transactions import KeyTransactions
 from quorate.node.available.merging.operation import ElementOperation
+from quorate.node.available.merging.sender_digests import with_sender_digest
 from quorate.node.available.plain.put import acts_as_fallback, are_out_of_reach, too_few_replicas_failure, witnesses_for
 from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
 from quorate.node.common.requests.admission import Admission
@@ -66,7 +67,7 @@ class MergingPath(Path[Put[MergingWrite]]):
     def _is_first_replica(self, put: Put[MergingWrite]) -> bool:
         if not super()._is_good_coordinator(put):
             return False
-        own, replicas = self.ports.number, put.placement.read_replicas
+        own, replicas = self.ports.number, self.peers.demoted_last(put.placement.read_replicas)
         if put.is_routed or replicas[0] == own:
             return True
         if needs_one_coordinator(put.request):
@@ -95,7 +96,9 @@ class MergingPath(Path[Put[MergingWrite]]):
         return list(islice(filter(self.peers.usable, earlier), _FALLBACKS_TRIED_MAX))
 
     def _new_forward(self, put: Put[MergingWrite]) -> ForwardOperation:
-        request, others = put.request, put.placement.other_read_replicas
+        if type(put.request) is ChangeElements:
+            put.request = with_sender_digest(self.leases.grantor, put, put.request)
+        request, others = put.request, self.peers.demoted_last(put.placement.other_read_replicas)
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_steady_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
         if not targets and self._has_only_fallbacks(put):
