@@ -130,8 +130,8 @@ def test_a_stalled_coordinator_does_not_run_a_write_that_has_lain_in_its_socket(
 
 @pytest.mark.parametrize("step", [ReadReply, Write])
 def test_a_stalled_coordinator_does_not_finish_a_write_that_its_sender_has_given_up(step):
-    cluster, servers = start("siblings")
-    target, origin, _ = cluster.preference_list(b"k")[0]
+    cluster, servers = start("siblings", 4)  # A sender that is a replica would spare the read.
+    (target, *_), (origin,) = cluster.preference_list(b"k")
     client = ClusterClient(cluster, servers[origin - 1])
     cluster.holds = messages_of(step)
     client.send("HSET b:k f old")
@@ -229,8 +229,8 @@ def test_that_scenario_catches_a_late_write_that_does_not_ask():
 @pytest.mark.every_case
 @pytest.mark.parametrize("client_leaves", [True, False])
 def test_a_target_that_was_cut_off_goes_on_only_if_the_client_still_waits(client_leaves):
-    cluster, servers = start("siblings")
-    target, origin, other = cluster.preference_list(b"k")[0]
+    cluster, servers = start("siblings", 4)  # A sender that is a replica would spare the read.
+    (target, _, other), (origin,) = cluster.preference_list(b"k")
     first, second = ClusterClient(cluster, servers[origin - 1]), ClusterClient(cluster, servers[other - 1])
     cluster.holds = messages_of(ReadReply)
     first.send("HSET b:k f old")
@@ -271,8 +271,8 @@ def test_a_forwarded_expire_goes_on_after_a_slow_read_only_if_the_client_still_w
 
 
 def test_a_write_whose_sender_stays_silent_is_dropped_and_leaves_its_key_to_others():
-    cluster, servers = start("siblings")
-    target, origin, _ = cluster.preference_list(b"k")[0]
+    cluster, servers = start("siblings", 4)  # A sender that is a replica would spare the read.
+    (target, *_), (origin,) = cluster.preference_list(b"k")
     first, second = ClusterClient(cluster, servers[origin - 1]), ClusterClient(cluster, servers[target - 1])
     cluster.holds = messages_of(ReadReply)
     first.send("HSET b:k f old")
