@@ -43,7 +43,7 @@ class Store(NamedTuple):
 STORES: Final = (
     Store(Contender(OURS, "quorate"), "2 of 3 nodes", "default", "`durability=os`"),
     Store(
-        Contender("Quorate, `conflicts=none`", "quorate", prefix="consistent:"),
+        Contender("Quorate, `--conflicts none`", "quorate-consensus"),
         "2 of 3, by consensus",
         "default",
         "`durability=os`",

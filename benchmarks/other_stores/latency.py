@@ -9,6 +9,8 @@ All clusters stay up, and take turns at each rate. The percentiles are those of 
 *overloaded* at a rate if a request fails or its median exceeds 100 ms. Then it skips the higher rates of that round.
 The results leave out a rate at which it was overloaded in most rounds. Otherwise, failed requests count as 10 s.
 
+Short turns miss the stores' flushes. For a tail that includes them, use `--rates 2000 --rounds 1 --seconds 180`.
+
 `stores.py` has the settings. The first run installs the other stores, and needs Go 1.27 and micromamba.
 """
 
@@ -27,10 +29,11 @@ from benchmarks.shared.local_nodes import say, say_table
 
 CONTENDERS: Final = (
     Contender("Quorate", "quorate"),
-    Contender("Quorate, `conflicts=none`", "quorate", prefix="consistent:"),
+    Contender("Quorate, `--conflicts none`", "quorate-consensus"),
     Contender("etcd", "etcd"),
     Contender("Redis Cluster", "redis"),
 )
+STORES: Final = [each.store for each in CONTENDERS]
 PERCENTILES: Final = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999}
 OVERLOADED_P50_MS: Final = 100
 FAILED_REQUEST_MS: Final = 10_000
@@ -53,6 +56,7 @@ Curves = dict[str, dict[int, list[RoundResult]]]
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rates", default="1000,2000,4000,8000,16000", help="requests a second")
+    parser.add_argument("--stores", nargs="+", choices=STORES, default=STORES, help="which stores")
     parser.add_argument("--nodes", type=int, default=3, help="size of each cluster; Redis has a replica for each too")
     parser.add_argument("--rounds", type=int, default=3, help="turns of each store at each rate")
     parser.add_argument("--seconds", type=float, default=2, help="the shortest duration of a turn")
@@ -61,11 +65,11 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=10_000, help="number of keys")
     parser.add_argument("--plot", type=Path, help="an SVG or PNG file; needs matplotlib")
     options = parser.parse_args()
-    stores = list(dict.fromkeys(each.store for each in CONTENDERS))
-    install(stores)
+    install(options.stores)
+    contenders = [each for each in CONTENDERS if each.store in options.stores]
     with tempfile.TemporaryDirectory(prefix="quorate-latency-") as folder, ExitStack() as stack:
-        clusters = {store: start(store, Path(folder), stack, options.nodes) for store in stores}
-        curves = without_overload(measure(CONTENDERS, clusters, options), options.rounds)
+        clusters = {store: start(store, Path(folder), stack, options.nodes) for store in options.stores}
+        curves = without_overload(measure(contenders, clusters, options), options.rounds)
     report(curves)
     if options.plot:
         plot(curves, options.plot)
@@ -123,7 +127,7 @@ def plot(curves: Curves, path: Path) -> None:
     rates = sorted({rate for curve in curves.values() for rate in curve})
     panels = figure.subplots(1, len(PERCENTILES), sharex=True, sharey=True)
     for axes, (name, share) in zip(panels, PERCENTILES.items(), strict=True):
-        for (title, curve), marker in zip(curves.items(), "osD^", strict=True):
+        for (title, curve), marker in zip(curves.items(), "osD^", strict=False):
             latencies_ms = [percentile(turns, share) for turns in curve.values()]
             axes.loglog(list(curve), latencies_ms, marker=marker, markersize=4, label=title.replace("`", ""))
         axes.set(title=name, xlabel="offered requests a second")

@@ -7,7 +7,8 @@ advice for new clusters, and differ only where one machine demands it:
   assigned, which balances the nodes exactly and lets them start at the same time.
 - Redis: a master and a replica for each node of the other stores.
 - etcd: its defaults, with the largest quota that its makers advise.
-- Quorate: its defaults, with the buckets in `BUCKETS`.
+- Quorate: its defaults, with the buckets in `BUCKETS`. Or a cluster with `--conflicts none`, in which cluster clients
+  reach each key's leader, as etcd's clients do.
 """
 
 import hashlib
@@ -23,6 +24,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.shared.local_nodes import QUORATE_COMMAND, free_base_port, running_cluster
+from quorate.dynamo.ring.buckets import Conflicts
 
 GENERATOR_SOURCES = Path(__file__).parent / "generator"
 INSTALL_FOLDER = Path.home() / ".cache" / "quorate-peers"
@@ -34,7 +36,7 @@ CASSANDRA_JAVA = "openjdk=17"
 """The latest Java that Cassandra 5.0 supports."""
 CASSANDRA_SHA256 = "468f1f52b1fd9d223b1dd529b835ea84bd6d829058fdca673365f144021cc69f"
 """The checksum of all of Cassandra's files together."""
-BUCKETS = {"bench": "conflicts=siblings", "consistent": "conflicts=none", "unsynced": "durability=os"}
+BUCKETS = {"consistent": "conflicts=none", "unsynced": "durability=os"}
 JAVA_PACKAGES = {
     "exports": """
         java.base/java.lang.ref java.base/jdk.internal.misc java.base/jdk.internal.ref java.base/jdk.internal.util
@@ -109,8 +111,10 @@ def check_checksum(folder: Path, found: str, expected: str) -> None:
         raise SystemExit(f"{folder} has the checksum {found}, not {expected}. Delete the folder, and try again.")
 
 
-def start_quorate(folder: Path, stack: ExitStack, count: int, *, is_synced: bool = True) -> Cluster:
-    nodes = stack.enter_context(running_cluster(folder, count))
+def start_quorate(
+    folder: Path, stack: ExitStack, count: int, conflicts: Conflicts | None = None, *, is_synced: bool = True
+) -> Cluster:
+    nodes = stack.enter_context(running_cluster(folder, count, conflicts=conflicts))
     for bucket, setting in {"--defaults": "durability=fsync" if is_synced else "durability=os", **BUCKETS}.items():
         command = [*QUORATE_COMMAND, "bucket", "set", bucket, setting, "--node", nodes.address()]
         subprocess.run(command, capture_output=True, check=True)

@@ -21,6 +21,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -43,6 +44,7 @@ ResultsByPhase = dict[tuple[str, int], dict[str, list[Result]]]
 
 START_FUNCTIONS_BY_STORE: Final[dict[str, Callable[..., Cluster]]] = {
     "quorate": start_quorate,
+    "quorate-consensus": partial(start_quorate, conflicts="none"),
     "redis": start_redis,
     "cassandra": start_cassandra,
     "etcd": start_etcd,
@@ -62,9 +64,12 @@ class Contender(NamedTuple):
 
 CONTENDERS: Final = (
     Contender("Quorate", "quorate"),
-    Contender("Quorate, `conflicts=none`", "quorate", prefix="consistent:"),
+    Contender("Quorate, `--conflicts none`", "quorate-consensus"),
+    Contender("Quorate, one bucket with `conflicts=none`", "quorate", prefix="consistent:"),
     Contender("Quorate, no pipelining", "quorate", "quorate-unpipelined", phases=("put",)),
-    Contender("Quorate, no pipelining, `conflicts=none`", "quorate", "quorate-unpipelined", "consistent:", ("put",)),
+    Contender(
+        "Quorate, no pipelining, `--conflicts none`", "quorate-consensus", "quorate-unpipelined", phases=("put",)
+    ),
     Contender("Quorate, `durability=os`", "quorate", prefix="unsynced:", phases=("put",)),
     Contender("Redis Cluster", "redis"),
     Contender("Redis Cluster, `WAIT 1`", "redis", client="redis-wait", phases=("put",)),

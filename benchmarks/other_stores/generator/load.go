@@ -53,7 +53,7 @@ type recorded struct {
 
 func main() {
 	log.SetFlags(0)
-	name := flag.String("store", "", "quorate, quorate-unpipelined, redis, redis-wait, cassandra or etcd")
+	name := flag.String("store", "", "quorate, quorate-consensus, quorate-unpipelined, redis, redis-wait, cassandra or etcd")
 	addresses := flag.String("addresses", "", "host:port of the nodes, separated by commas")
 	phase := flag.String("phase", "put", "fill (write each key once), put, get, or mixed (half of each)")
 	prefix := flag.String("prefix", "bench:", "start of all keys")
@@ -208,19 +208,19 @@ func report(phase string, results []recorded, took time.Duration, withLatencies 
 			failed[name] += count
 		}
 	}
-	slices.Sort(latencies)
+	sorted := slices.Sorted(slices.Values(latencies))
 	percentile := func(share float64) float64 {
 		if len(latencies) == 0 {
 			return 0
 		}
-		return float64(latencies[int(share*float64(len(latencies)-1))].Microseconds()) / 1000
+		return float64(sorted[int(share*float64(len(sorted)-1))].Microseconds()) / 1000
 	}
 	figures := map[string]any{
 		"phase": phase, "count": len(latencies), "ops_per_s": float64(len(latencies)) / took.Seconds(),
 		"p50_ms": percentile(0.5), "p99_ms": percentile(0.99), "p999_ms": percentile(0.999), "errors": failed,
 	}
 	if withLatencies {
-		figures["latencies_ns"] = latencies
+		figures["latencies_ns"] = latencies // In the order in which the requests ended.
 	}
 	if err := json.NewEncoder(os.Stdout).Encode(figures); err != nil {
 		log.Fatal(err)
@@ -229,7 +229,7 @@ func report(phase string, results []recorded, took time.Duration, withLatencies 
 
 func connect(name string, addresses []string) (store, error) {
 	switch name {
-	case "quorate", "quorate-unpipelined", "redis", "redis-wait":
+	case "quorate", "quorate-consensus", "quorate-unpipelined", "redis", "redis-wait":
 		return connectRedis(addresses, name != "quorate-unpipelined", name == "redis-wait")
 	case "cassandra":
 		return connectCassandra(addresses)
@@ -305,9 +305,33 @@ func connectCassandra(addresses []string) (store, error) {
 	return store{put, get}, nil
 }
 
-// connectEtcd spreads requests over all nodes. Reads are linearizable.
-func connectEtcd(addresses []string) (store, error) {
+// findEtcdLeader returns the address of the member that leads. A new cluster needs a moment to elect one.
+func findEtcdLeader(addresses []string) (string, error) {
 	client, err := etcd.New(etcd.Config{Endpoints: addresses, DialTimeout: timeout})
+	if err != nil {
+		return "", err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	for ctx.Err() == nil {
+		for _, address := range addresses {
+			if status, err := client.Status(ctx, address); err == nil && status.Leader == status.Header.MemberId {
+				return address, nil
+			}
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	return "", errors.New("no member leads")
+}
+
+// connectEtcd sends all requests to the leader, which saves them a hop. Reads are linearizable.
+func connectEtcd(addresses []string) (store, error) {
+	leader, err := findEtcdLeader(addresses)
+	if err != nil {
+		return store{}, err
+	}
+	client, err := etcd.New(etcd.Config{Endpoints: []string{leader}, DialTimeout: timeout})
 	if err != nil {
 		return store{}, err
 	}
