@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX, CONTEXT_ENTRIES_MAX, KEY_BYTES_MAX
 from quorate.dynamo.quorum.messages import ForwardReply, HintedWrite, Write
-from quorate.dynamo.requests import GetResult
+from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.net.codec import encode_messages
@@ -51,6 +51,7 @@ def test_no_message_is_larger_than_its_estimated_size(value: bytes, entries: int
             flatten(PutRequest(b"b" * 64, LONGEST_KEY, value, LONGEST_CONTENT_TYPE, context, operation=UINT64_MAX)),
         ),
         ForwardReply(UINT64_MAX, GetResult(context, [sibling] * siblings)),
+        ForwardReply(UINT64_MAX, PutResult(context, siblings)),
     ]
     for message in messages:
         assert CODEC.weigh(message) >= len(encode_messages([message]))

@@ -1,6 +1,6 @@
 """The messages of gets and puts between nodes."""
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -11,6 +11,8 @@ from quorate.dynamo.requests import GetRequest, GetResult, PlainPutRequest, PutR
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, NO_PREVIOUS, PeerMessage, PeerReply, PeerRequest
+
+_CLOCK_ENTRY_BYTES: Final = 18
 
 
 class WriteReply(PeerReply, frozen=True, tag=2):
@@ -79,9 +81,11 @@ class ForwardReply(PeerMessage, frozen=True, tag=7):
     def weigh(self) -> int:
         """Return an upper bound on the size of the encoded message, in bytes."""
         result = self.result
+        if type(result) is PutResult and not result.outcomes and result.before is None:
+            return LIGHT_BYTES + _CLOCK_ENTRY_BYTES * len(result.context.clock)
         if type(result) is not GetResult or (result.collection is not None and result.collection.is_paged):
             return super().weigh()
-        size_bytes = LIGHT_BYTES + 18 * len(result.context.clock)
+        size_bytes = LIGHT_BYTES + _CLOCK_ENTRY_BYTES * len(result.context.clock)
         for sibling in result.siblings:
             size_bytes += LIGHT_BYTES + len(sibling.value)
         return size_bytes if result.collection is None else size_bytes + weigh_elements(result.collection.elements)
