@@ -18,7 +18,7 @@ import msgspec
 from quorate._process import python_command
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.adapters.runtime.threads import in_thread
-from quorate.adapters.storage.history.log_reader import archived_logs
+from quorate.adapters.storage.history.log_reader import archived_logs, remove_archived_log
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
 from quorate.base.limits import HISTORY_SPOOL_FRACTION_MAX
 from quorate.interface.backups.history import OVERDUE_S, Span
@@ -174,7 +174,7 @@ class Shipping:
     def _remove_leftovers(self) -> None:
         for file in archived_logs(self._database):
             if self._setting is None:
-                file.unlink(missing_ok=True)
+                remove_archived_log(file)
         if self._setting is None:
             shutil.rmtree(self._spool, ignore_errors=True)
 

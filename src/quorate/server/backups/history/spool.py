@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from quorate._platform import sync_file
 from quorate.adapters.storage.atomic_files import replace_file
-from quorate.adapters.storage.history.log_reader import LogPosition, LogReader, archived_logs
+from quorate.adapters.storage.history.log_reader import LogPosition, LogReader, archived_logs, remove_archived_log
 from quorate.adapters.storage.history.replay import SegmentWriter
 from quorate.base.limits import MIB
 from quorate.metadata.history import HistorySetting
@@ -60,7 +60,7 @@ def remove_read_logs(spool: Path, database: Path, history: int) -> int:
     _, first_log, offset, _ = (saved and saved.position) or LogPosition("", 0, 0, 0)
     for file in archived_logs(database):
         if int(file.stem) < first_log:
-            file.unlink(missing_ok=True)
+            remove_archived_log(file)
     logs = _sizes([*database.glob("[0-9]*.log"), *archived_logs(database)])
     return sum(size_bytes for file, size_bytes in logs.items() if int(file.stem) >= first_log) - offset
 
