@@ -3,6 +3,7 @@
 import json
 import random
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
+from quorate.adapters.storage.rocksdb_options import staggered_write_buffer_bytes
 from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Space
 
@@ -98,3 +100,19 @@ def events_of(path: Path) -> list[dict[str, Any]]:
     """Return the structured events in RocksDB's own log."""
     lines = (path / DATABASE_NAME / "LOG").read_text().splitlines()
     return [json.loads(line.split("EVENT_LOG_v1 ")[1]) for line in lines if "EVENT_LOG_v1 " in line]
+
+
+@pytest.mark.extended
+def test_nodes_that_take_the_same_writes_fill_their_memtables_at_different_times(tmp_path):
+    def writes_until_a_new_log(member):
+        path = tmp_path / str(member)
+        path.mkdir()
+        budget = staggered_write_buffer_bytes(member)
+        with closing(RocksDbEngine(path, lambda call: call(), write_buffer_bytes=budget)) as engine:
+            for number in range(1_000):
+                engine.write([(Space.DATA, numbered_key(number), bytes(32 * KIB))])
+                if len(list((path / DATABASE_NAME).glob("*.log"))) > 1:
+                    return number
+        raise AssertionError("the memtable never filled")
+
+    assert len({writes_until_a_new_log(member) for member in (1, 2, 3)}) == 3

@@ -42,6 +42,8 @@ from quorate.base.ports import Space
 
 BLOCK_CACHE_BYTES_DEFAULT: Final = 48 * MIB
 WRITE_BUFFER_BYTES_DEFAULT: Final = 128 * MIB
+_STAGGERED_SHARE: Final = 0.2
+_GOLDEN_RATIO: Final = 1.618
 PINNED_BUFFERS_MAX: Final = 4
 """An open snapshot (`Pin`) keeps old memtables in memory. New snapshots are refused while the memtables take this many
 times the write buffer's size."""
@@ -87,6 +89,15 @@ SKIPPING_RECOVERY: Final = DBRecoveryMode.skip_any_corrupted_record()
 NICENESS: Final = 10
 """The nice value of RocksDB's threads, which gives them a tenth of the CPU time that the event loop gets on a busy
 core. With the lowest priority, compactions would fall behind under constant load, until RocksDB stops all writes."""
+
+
+def staggered_write_buffer_bytes(member: int) -> int:
+    """Return the memtable budget of the node with the number `member`, which is up to a fifth below the default.
+
+    A key's replicas take the same bytes. With equal budgets they would flush together, which no quorum can hide.
+    Multiples of the golden ratio spread the budgets evenly, for any number of nodes.
+    """
+    return int(WRITE_BUFFER_BYTES_DEFAULT * (1 - _STAGGERED_SHARE * (member * _GOLDEN_RATIO % 1)))
 
 
 def options_for(
@@ -178,7 +189,6 @@ def _table_options(cache: Cache) -> BlockBasedOptions:
 def lower_background_priority() -> int:
     """Lower the priority of RocksDB's threads where the system allows it, and return their number. Safe to repeat.
 
-    This keeps flushes from delaying requests. All replicas of a key fill their memtables at the same time, so nodes
-    that share a machine all flush together.
+    This keeps flushes from delaying requests.
     """
     return lower_priority_of_threads("rocksdb", NICENESS)
