@@ -37,11 +37,11 @@ from quorate.data.workspaces import publications
 from quorate.data.workspaces.operations import done
 from quorate.data.workspaces.publications import Message
 from quorate.data.workspaces.workspace import Workspace
-from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult, own_quorum_failure
+from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.interface.feeds import FeedRequest
 from quorate.interface.index_queries import EntriesRequest
 from quorate.interface.notifications.protocol import SUBSCRIBES
-from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore
+from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, own_quorum_failure
 from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.consensus.read_leases import r_without_lease

@@ -74,6 +74,11 @@ class ExpiryResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """True if only one host may have the change (`when_alone=accept`)."""
 
 
+def own_quorum_failure(name: str, quorum: int) -> Failure:
+    """The failure of a request that names its own r or w (`name`), on a host that serves its bucket alone."""
+    return Failure("unavailable", f"the request has {name}={quorum}, but this host reaches no other. Leave out {name}")
+
+
 KEEPS_CHANGING: Final = Failure(
     "overloaded", "other clients keep changing the data; nothing was taken", [], 10, code=Code.KEEPS_CHANGING
 )

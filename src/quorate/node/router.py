@@ -27,9 +27,9 @@ from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
-from quorate.dynamo.requests import GetReply, GetRequest, PutReply, own_quorum_failure
+from quorate.dynamo.requests import GetReply, GetRequest, PutReply
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.interface.store import ExpiryRequest
+from quorate.interface.store import ExpiryRequest, own_quorum_failure
 from quorate.metadata.current_ring import CurrentRing
 from quorate.metadata.restores import RESTORING
 from quorate.metadata.view import NodeView

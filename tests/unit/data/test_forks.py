@@ -13,7 +13,7 @@ pytestmark = pytest.mark.sources
 
 
 @pytest.mark.parametrize(("kind", "arguments"), [(Session, 1), (ClientCall, 1), (_LeaderCall, 2), (ClientSession, 3)])
-def test_a_forked_session_shares_all_attributes_except_its_progress_and_write_flag(kind, arguments):
+def test_a_forked_session_shares_all_attributes_except_its_own_outcome(kind, arguments):
     session = kind(*[MagicMock() for _ in range(arguments)])
     names = {*vars(session), *[name for one in kind.__mro__ for name in vars(one) if _is_default(one, name)]}
     for name in names - {"database"}:
@@ -22,7 +22,7 @@ def test_a_forked_session_shares_all_attributes_except_its_progress_and_write_fl
     fork = session.fork()
     assert type(fork) is kind
     differing = {name for name in names if getattr(fork, name) is not getattr(session, name)}
-    assert differing - {"database", "server", "state"} == {"has_written", "progress"}
+    assert differing - {"database", "server", "state"} == {"has_written", "progress", "was_alone"}
 
 
 def _is_default(kind, name):

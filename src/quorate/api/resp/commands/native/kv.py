@@ -52,8 +52,9 @@ from quorate.data.ttls import TTL_MS_MAX, expiring_at, inherits_ttl, uses_bucket
 from quorate.data.typed import conditional_puts, typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed, siblings_of
-from quorate.dynamo.requests import GetRequest, GetResult, PutResult, own_quorum_failure
+from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context, Sibling
+from quorate.interface.store import own_quorum_failure
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 from quorate.values.plain.operations import AGE_ASSUMED
 from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
