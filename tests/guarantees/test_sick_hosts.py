@@ -265,7 +265,9 @@ def test_a_ring_change_does_not_wait_for_a_host_that_cannot_write(conflicts, com
 def test_a_table_is_created_beside_a_host_that_cannot_write():
     cluster = TableCluster()
     break_writes(cluster, 3)
+    began_ms = cluster.world.now_ms
     cluster.create()
+    assert cluster.world.now_ms - began_ms < 500
     cluster.ask("PutItem", node=2, Item=item(pk="a"))
     assert cluster.items() == [item(pk="a")]
     cluster.ask("DeleteTable")

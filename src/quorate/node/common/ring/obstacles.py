@@ -25,6 +25,7 @@ from quorate.metadata.plans.removal_advice import names_for_command, removal
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
+from quorate.node.common.health.verdict import reveal_faulty_disks
 
 MAJORITY_WAIT_MS: Final = 1_000.0
 """How long to wait for a majority to connect. A node that has just started needs up to this long to reach its peers."""
@@ -37,6 +38,8 @@ _LOST_REGION_STEPS: Final = "the steps under 'When a region is lost' in docs/ope
 async def wait_for_majority(node: NodeContext) -> Failure | None:
     """Wait briefly for a majority of the voters to be reachable. Returns a failure with advice if too few are."""
     ports, peers = node.ports, node.peers
+    if demoted := [member for member in peers.detector.demoted if member != ports.number and peers.connected(member)]:
+        await reveal_faulty_disks(node, demoted)  # The change must not count on a member that could not store it.
     began_ms = ports.clock.monotonic_ms()
     while True:
         if peers.has_withdrawn:
