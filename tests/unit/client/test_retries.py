@@ -344,6 +344,19 @@ def test_an_error_gives_a_reason_once_with_all_nodes_that_gave_it() -> None:
     assert len(addresses) == 2 and all(address in str(raised.value) for address in addresses)
 
 
+@pytest.mark.parametrize("kind", [FailureKind.UNAVAILABLE, FailureKind.UNKNOWN])
+def test_the_default_time_limit_grows_with_late_errors_and_returns_after_a_prompt_one(kind) -> None:
+    command = sample_put()
+    command.is_limit_default = True
+    _, operation = start_operation(command)
+    node, attempt_ms = next_attempt(operation)
+    operation.failed(node, make_failure(kind), attempt_ms, attempt_ms)
+    assert operation.remaining_ms(0.0) > TIMEOUT_MS
+    node, next_ms = operation.next(attempt_ms)
+    operation.failed(node, make_failure(kind), next_ms, attempt_ms + 1)
+    assert operation.remaining_ms(0.0) == TIMEOUT_MS
+
+
 @pytest.mark.parametrize(
     ("is_limit_default", "in_flight", "waited_ms", "heard_ms", "limit_ms"),
     [

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from quorate.base.limits import COMMAND_WAIT_MS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
-from quorate.client.connections.streams import Connection, StreamNode, Traffic
+from quorate.client.connections.streams import Connection, StreamNode, Traffic, now_ms
 from quorate.client.policy.retries import liveness_check_ms
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply
 
@@ -44,6 +44,7 @@ class LivenessChecks:
             if answer.done() or check.cancelled():
                 return
             if check.result():
+                node.heard_ms = now_ms()
                 self._check_later(node, answer, REQUEST_TIMEOUT_DEFAULT_MS)
             else:
                 answer.set_result(AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {delay_ms:.0f} ms"))

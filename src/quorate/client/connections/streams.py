@@ -477,7 +477,7 @@ class Connection:
         """Fail the requests whose deadline has passed, and close the connection if it has been silent for too long."""
         for future, sent, given_up in self.pending:
             if given_up <= now:
-                if now - given_up > CONNECTION_SILENCE_MS:
+                if now - given_up > CONNECTION_SILENCE_MS and not self._awaits_slow_reply(now):
                     self.abort(FailureKind.LOST, "the node stopped answering")
                     return
                 if not future.done():
@@ -485,6 +485,10 @@ class Connection:
                     future.set_result(AttemptFailure(FailureKind.TIMED_OUT, message))
         if self.ending:
             self.end()
+
+    def _awaits_slow_reply(self, now: float) -> bool:
+        """True if the oldest request still has time, and the node is alive. Later replies wait behind that one."""
+        return self.pending[0][2] > now and now - self.node.heard_ms < CONNECTION_SILENCE_MS
 
     def note_silence(self, now: float) -> None:
         """Record how long the oldest request on this connection has waited without any data from the node.

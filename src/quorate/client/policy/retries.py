@@ -17,9 +17,8 @@ The policy:
   without an id is retried only if it was certainly not done, so it waits for its reply until the deadline.
 - The disks are slow if the ring's sender says so, or if a node answers that not even its own disk has stored a write in
   time. For a while, each attempt at a write then gets all the remaining time: a retry may need two further syncs.
-- The default time limit grows by the nodes' own rule (`base.time_limits`) while they answer, but slowly: if one reports
-  that a write's quorum is late, or if the client's own burst is the likely cause. A write without an id gets no such
-  report, so it waits for as long as its node proves to be alive.
+- The default time limit grows by the nodes' own rule (`base.time_limits`) while they answer, but slowly. A write
+  without an id has only one attempt, so it waits for as long as its node proves to be alive.
 - After an overload reply, nothing is retried before `retry_after_ms`.
 - Each retry costs a token, which is refunded if it succeeds. Each call earns a tenth of a token. This keeps retries
   from multiplying the load on a broken cluster.
@@ -71,6 +70,7 @@ _BURST_QUORUM_MS: Final = 2_000
 _BURST_CALLS_MIN: Final = 64
 _BURST_WAIT_MIN_MS: Final = 100
 _TOO_SLOW: Final = (FailureKind.TIMED_OUT, FailureKind.UNKNOWN, FailureKind.OVERLOADED)
+_NO_QUORUM: Final = (FailureKind.UNAVAILABLE, FailureKind.UNKNOWN)
 _REASONS_SHOWN: Final = 12
 """The most failure reasons that the message of an error lists."""
 _ERRORS_BY_PERMANENT_FAILURE: Final = {
@@ -132,9 +132,13 @@ class Operation[NodeT: Node]:
         "_attempt_count",
         "_bucket",
         "_budget",
+        "_burst_ms",
         "_code",
         "_command",
+        "_first_limit_ms",
+        "_has_met_outage",
         "_last_failure",
+        "_late_ms",
         "_needs_pause",
         "_next_is_retry",
         "_pauses",
@@ -161,7 +165,10 @@ class Operation[NodeT: Node]:
         self._budget = budget
         self._command = command
         self._bucket = bucket
-        self._timeout_ms = timeout_ms
+        self._timeout_ms = self._first_limit_ms = timeout_ms
+        self._late_ms = self._burst_ms = 0.0
+        """What the call's quorum is assumed to need, because attempts were late, or because of a burst."""
+        self._has_met_outage = False
         self._started_ms = started_ms
         self._pauses = Pauses(started_ms + timeout_ms)
         self._waited_ms = command.waited_ms
@@ -237,11 +244,8 @@ class Operation[NodeT: Node]:
         if failure.kind is FailureKind.NO_ROOM and self._command.waited_ms > self._waited_ms:
             # The call was only queued in the client while other calls got replies, so this is not a failed attempt.
             return
-        if failure.kind in _TOO_SLOW and self._command.is_limit_default:
-            limit_ms = default_limit_ms(REQUEST_TIMEOUT_DEFAULT_MS, self._quorum_ms(failure, attempt_ms, now_ms))
-            added_ms = max(0.0, limit_ms - self._timeout_ms)
-            self._timeout_ms += added_ms
-            self._pauses.deadline_ms += added_ms
+        if self._command.is_limit_default:
+            self._adapt_default_limit(failure.kind, attempt_ms, now_ms)
         self._command.error_code = str(reply).partition(" ")[0] if isinstance(reply, Exception) else ""
         self._attempt_count += 1
         self._tried_nodes.append(node)
@@ -268,18 +272,30 @@ class Operation[NodeT: Node]:
         self._next_is_retry = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
         self._needs_pause = failure.kind is FailureKind.OVERLOADED
 
-    def _quorum_ms(self, failure: AttemptFailure, attempt_ms: float, now_ms: float) -> float:
-        """Estimate what the call's quorum needs, after an attempt that was too slow. 0 if that shows nothing."""
-        is_late = failure.kind is FailureKind.UNKNOWN and now_ms - self._attempt_began_ms >= attempt_ms / 2
-        late_ms = 2 * (now_ms - self._started_ms) if is_late else 0.0  # Assume that it is halfway.
-        return max(late_ms, _BURST_QUORUM_MS if self._is_slowed_by_burst() else 0)
+    def _adapt_default_limit(self, kind: FailureKind, attempt_ms: float, now_ms: float) -> None:
+        """Extend the call if the nodes respond but are slow. A prompt error shows an outage, and undoes that."""
+        is_late = now_ms - self._attempt_began_ms >= attempt_ms / 2
+        self._has_met_outage |= kind in _NO_QUORUM and not is_late
+        do_nodes_respond = kind in _NO_QUORUM or any(
+            one.heard_ms > self._started_ms for one in self._router.all_nodes()
+        )
+        if kind in _TOO_SLOW and do_nodes_respond and self._is_in_burst():
+            self._burst_ms = _BURST_QUORUM_MS
+        if self._has_met_outage:
+            self._late_ms = 0.0
+        elif is_late and do_nodes_respond and (kind in _NO_QUORUM or kind is FailureKind.TIMED_OUT):
+            self._late_ms = 2 * (now_ms - self._started_ms)  # Assume that the quorum is halfway.
+        limit_ms = max(
+            self._first_limit_ms, default_limit_ms(REQUEST_TIMEOUT_DEFAULT_MS, max(self._late_ms, self._burst_ms))
+        )
+        self._pauses.deadline_ms += limit_ms - self._timeout_ms
+        self._timeout_ms = limit_ms
 
-    def _is_slowed_by_burst(self) -> bool:
-        nodes, command = self._router.all_nodes(), self._command
-        return any(node.heard_ms > self._started_ms for node in nodes) and (
-            command.size_bytes > LARGE_BYTES
-            or command.waited_ms >= _BURST_WAIT_MIN_MS
-            or sum(node.in_flight for node in nodes) >= _BURST_CALLS_MIN
+    def _is_in_burst(self) -> bool:
+        return (
+            self._command.size_bytes > LARGE_BYTES
+            or self._command.waited_ms >= _BURST_WAIT_MIN_MS
+            or sum(node.in_flight for node in self._router.all_nodes()) >= _BURST_CALLS_MIN
         )
 
     def abandonment_error(self, reason: str) -> QuorateError:
