@@ -221,6 +221,8 @@ sim: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs $(SEEDS) --seconds $(SECONDS) --faults default,hosts --report build/sim.json $(ARGS)
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 10 --faults "default,hosts,dead host")
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 4 --workload spares)
+	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 50 --seconds 4 --workload locks)
+	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 6 --workload sides)
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 15 --workload clocks)
 
 sim-quick: compile

@@ -28,3 +28,20 @@ def test_no_two_clients_get_the_same_claim(seed):
     outcome = run(seed, SimOptions(workload="claims", seconds=6))
     assert outcome.violations == []
     assert outcome.operations["right"] and outcome.operations["written in a partition"]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", tiers(range(1, 11), default=1))
+def test_an_always_writable_lock_has_one_holder(seed):
+    outcome = run(seed, SimOptions(workload="locks", seconds=4))
+    assert outcome.violations == []
+    assert outcome.operations["taken"] > 10
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", tiers(range(1, 11), default=1))
+def test_each_side_of_a_partition_serves_what_the_guarantees_promise(seed):
+    options = SimOptions(workload="sides", seconds=6)
+    outcome = run(seed, options)
+    assert outcome.violations == []
+    assert not idle_reason(outcome, options)

@@ -111,6 +111,8 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "one-key",
             "one-fault",
             "claims",
+            "locks",
+            "sides",
             "spares",
             "clocks",
             "peak",
@@ -127,6 +129,8 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "one-fault: every reply equals a single Redis's, while one host at a time is faulty. "
     "spares: the same, while faulty hosts are replaced automatically. "
     "claims: clients race for the same numbers, members and keys, under the same faults. "
+    "locks: clients race for locks under those faults, while hosts join. "
+    "sides: clients race on each side of a partition. "
     "clocks: TTLs, locks and reads, while one host at a time has a wrong or stopped clock. "
     "peak: more requests than the nodes can serve, from clients that time out and retry.",
 )

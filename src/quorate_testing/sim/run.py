@@ -60,7 +60,9 @@ from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.one_fault.claims import ClaimSimulation
 from quorate_testing.sim.one_fault.dead_hosts import SpareSimulation
+from quorate_testing.sim.one_fault.locks import LockSimulation
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
+from quorate_testing.sim.one_fault.sides import SideSimulation
 from quorate_testing.sim.one_fault.wrong_clocks import ClockSimulation
 from quorate_testing.sim.one_key.run import OneKeySimulation
 from quorate_testing.sim.peak.front_ends import start_idle_servers
@@ -548,6 +550,8 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "one-key": OneKeySimulation,
     "one-fault": OneFaultSimulation,
     "claims": ClaimSimulation,
+    "locks": LockSimulation,
+    "sides": SideSimulation,
     "spares": SpareSimulation,
     "clocks": ClockSimulation,
     "peak": PeakSimulation,

@@ -60,6 +60,8 @@ class SimOptions(msgspec.Struct, frozen=True):
         "one-key",
         "one-fault",
         "claims",
+        "locks",
+        "sides",
         "spares",
         "clocks",
         "peak",
@@ -75,6 +77,8 @@ class SimOptions(msgspec.Struct, frozen=True):
     reply equals a single Redis's, while one host at a time is faulty (`one_fault`). `spares`: the same, while
     faulty hosts are replaced automatically. `claims`: clients race for the same numbers, members and keys, under the
     same faults. `peak`: more requests than the nodes can serve, from clients that time out and retry (`peak`).
+    `locks`: clients race for locks under those faults, while hosts join. `sides`: clients race on each side of a
+    partition, and get what the guarantees promise there (`one_fault`).
     `clocks`: one host at a time has a wrong or stopped clock (`one_fault`).
     `one-key`: MULTIs and scripts on single always-writable keys (`one_key`)."""
     features: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""Planted bugs in MULTIs and scripts on one always-writable key."""
+"""Planted bugs in MULTIs, scripts and conditions on one always-writable key."""
 
 from typing import Final
 
@@ -7,6 +7,7 @@ from quorate.base.steps import Divided
 from quorate.data.transactions import one_key
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.available.merging import key_transactions
+from quorate.node.available.merging.path import MergingPath
 from quorate.node.available.merging.pending_write import PendingWrite
 from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.values.crdt import conditions, removals
@@ -18,6 +19,7 @@ from quorate.values.requests import DataWrite
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
+from quorate_testing.sim.one_fault import locks, sides
 from quorate_testing.sim.one_key.clients import ALL_OR_NOTHING, COLLECTED, SERIAL_SCRIPTS
 from quorate_testing.sim.one_key.sides import NOT_MISSING, REPLACED
 
@@ -25,6 +27,10 @@ HEALTHY: Final = SimOptions(workload="one-key", seconds=3, nodes=3, regions=1, f
 FAULTY: Final = SimOptions(workload="one-key", seconds=6)
 PARTITIONED: Final = SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",))
 WHY_THESE_OPTIONS: Final = "only this workload races key transactions"
+LOCKS: Final = SimOptions(workload="locks", seconds=4, faults=("pause", "loss", "flap"))
+WHY_LOCKS: Final = "only this workload races for always-writable locks"
+SIDES: Final = SimOptions(workload="sides", seconds=6, nodes=5)
+WHY_SIDES: Final = "only this workload knows which requests a side must accept and refuse"
 
 
 @mutant("A MULTI on one key runs command by command.", (ALL_OR_NOTHING, COLLECTED), HEALTHY, WHY_THESE_OPTIONS)
@@ -53,6 +59,21 @@ def a_batch_needs_only_what_its_last_change_needs(patches: Patches) -> None:
         return bool(self._unwitnessed_removals) and one.request.changes[-1].action in (CLEAR, REMOVE)
 
     patches.replace(key_transactions._Commit, "_is_unconfirmed", is_unconfirmed)
+
+
+@mutant("SET NX trusts its read of the key, so a lock can have two holders.", (locks.CHECK_NAME,), LOCKS, WHY_LOCKS)
+def a_lock_has_two_holders(patches: Patches) -> None:
+    a_batch_trusts_its_hold(patches)
+
+
+@mutant("A condition is met on a side without a majority.", (sides.REFUSED_CHECK,), SIDES, WHY_SIDES)
+def a_condition_needs_no_majority(patches: Patches) -> None:
+    patches.replace(one_key, "_run_serially", lambda body, session: body(session))
+
+
+@mutant("Each fallback coordinates on a side without replicas.", (sides.ACCEPTED_CHECK,), SIDES, WHY_SIDES)
+def each_fallback_coordinates(patches: Patches) -> None:
+    patches.replace(MergingPath, "_earlier_fallbacks", lambda self, put: [])
 
 
 @mutant("GETSET reports a key as missing after a failed read.", (NOT_MISSING,), PARTITIONED, WHY_THESE_OPTIONS)
