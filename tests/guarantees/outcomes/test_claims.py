@@ -11,6 +11,7 @@ from quorate.node.available.leases.messages import LeaseAsk
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, DELETE, Change
 from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, encode_score
 from quorate.values.requests import ChangeElements
+from tests.support.clusters.redis_cluster import RedisCluster, race
 from tests.support.clusters.small_cluster import SmallCluster, messages_of
 from tests.support.clusters.stalls import freeze, start
 from tests.support.protocols.cluster_client import session_of
@@ -158,3 +159,12 @@ def test_a_side_without_replicas_answers_racing_writes(command):
     for number, client in enumerate(clients):
         client.send(command.format(number))
     assert all(int(client.reply()) >= 1 for client in clients)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_racing_deletes_that_count_nothing_all_succeed(conflicts: str) -> None:
+    cluster = RedisCluster(f"conflicts={conflicts}", size=6)
+    for _ in range(5):
+        cluster.call(cluster.first, "SET b:k v; wait 20; PING")
+        replies = race(cluster, *[(0, node, "KV.DEL b:k") for node in cluster.nodes])
+        assert all(isinstance(one, bytes) for one in replies), replies
