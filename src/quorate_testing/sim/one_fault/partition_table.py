@@ -33,7 +33,7 @@ def is_met(need: Need, replica_count: int, is_written_here: bool) -> bool:
 
 
 DELETE_WITH_CONTEXT: Final = "KV.DEL @ CTX"
-"""The client appends the context of a read."""
+"""The client appends the context of a read from before the partition."""
 _DELETES: Final = ("DEL @", "UNLINK @", "EXPIRE @ 0")
 _READS: Final = ("EXISTS @", "TTL @")
 
@@ -46,7 +46,11 @@ KEY_TYPES: Final = (
             Need.REPLICA: ("EXPIRE @ 900",),
             Need.MAJORITY: ("SET @ v# NX", "SET @ v# XX", "SET @ v# IFEQ old", "EXPIRE @ 900 NX"),
         },
-        {Need.KEY: (DELETE_WITH_CONTEXT,), Need.REPLICA: _DELETES, Need.MAJORITY: ("GETDEL @", "DELEX @ IFNE none")},
+        {
+            Need.NOTHING: (DELETE_WITH_CONTEXT,),
+            Need.REPLICA: _DELETES,
+            Need.MAJORITY: ("GETDEL @", "DELEX @ IFNE none"),
+        },
     ),
     KeyType(
         "INCR @",

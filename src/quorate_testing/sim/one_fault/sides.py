@@ -28,7 +28,12 @@ ACCEPTED_CHECK: Final = "accepted"
 REFUSED_CHECK: Final = "refused"
 FORMS: Final = ("alone", "pipelined", "in MULTI")
 
-_BUCKETS: Final = ("siblings", "siblings", "lww", "lww", "none", "strict")
+_FURTHER_BUCKETS: Final = {
+    "strict": {"conflicts": "siblings", "strict": "true"},
+    "alone-siblings": {"conflicts": "siblings", "when_alone": "accept"},
+    "alone-lww": {"conflicts": "lww", "when_alone": "accept"},
+}
+_BUCKETS: Final = (*["siblings", "lww", "alone-siblings", "alone-lww"] * 2, "none", "strict")
 _MAJORITY_BUCKETS: Final = ("none", "strict")
 _SETTLES_MS: Final = 8_000
 _RACES_PER_SECOND: Final = 4
@@ -53,7 +58,8 @@ class Race(NamedTuple):
     def allows(self, need: Need) -> bool:
         if self.bucket in _MAJORITY_BUCKETS:
             need = Need.MAJORITY
-        return len(self.side) > 1 and is_met(need, self.replica_count, self.is_written_here)
+        has_enough_hosts = len(self.side) > 1 or self.bucket.startswith("alone")
+        return has_enough_hosts and is_met(need, self.replica_count, self.is_written_here)
 
     def select(self, requests: dict[Need, tuple[str, ...]], are_allowed: bool) -> list[str]:
         return [one for need, some in requests.items() if self.allows(need) == are_allowed for one in some]
@@ -72,12 +78,14 @@ class SideSimulation(OneFaultSimulation):
         # With fewer than five hosts, a side of two has a replica of every key.
         super().__init__(seed, replace(options, nodes=options.nodes or 5 * (seed % 2)), transcript)
         self._numbers = count(1)
+        self._old_contexts: dict[str, str] = {}
 
     def _boot(self) -> None:
         super()._boot()
         operator = Operator(self.cluster)
-        operator.set_bucket("strict", conflicts="siblings", strict="true")
-        self._wait(lambda: not operator.pending and self._is_ready(), "a bucket was not created")
+        for name, properties in _FURTHER_BUCKETS.items():
+            operator.set_bucket(name, **properties)
+            self._wait(lambda: not operator.pending and self._is_ready(), "a bucket was not created")
 
     def _run_clients(self) -> None:
         rng = self._rng
@@ -120,6 +128,8 @@ class SideSimulation(OneFaultSimulation):
     async def _create(self, race: Race) -> None:
         if race.type.creation:
             await self._require_accepted(race, race.side[0][0], "alone", self._commands(race, race.type.creation))
+        if race.type.creation and not race.is_written_here:
+            [[self._old_contexts[race.key], _]] = await self._send(race.side[0][0], [("KV.GET", race.key)])
 
     async def _run_race(self, race: Race, rng: SeededRng) -> None:
         workers = [number for host in race.side for number in host]
@@ -133,7 +143,8 @@ class SideSimulation(OneFaultSimulation):
         nodes = [workers[(first + place) % len(workers)] for place in range(_CLIENTS_PER_RACE)]
         if allowed := race.select(race.type.requests, True):
             await _side_by_side([self._take_turns(race, number, allowed, rng) for number in nodes])
-        if removals := race.select(race.type.removals, True):
+        removals = race.select(race.type.removals, True)
+        if removals := [one for one in removals if one != DELETE_WITH_CONTEXT or not race.is_written_here]:
             await self._race_to_remove(race, nodes, rng.choice(removals))
 
     async def _take_turns(self, race: Race, number: int, requests: list[str], rng: SeededRng) -> None:
@@ -147,17 +158,14 @@ class SideSimulation(OneFaultSimulation):
     async def _race_to_remove(self, race: Race, nodes: list[int], request: str) -> None:
         [words] = self._commands(race, request)
         if request == DELETE_WITH_CONTEXT:
-            [read] = await self._require_accepted(race, nodes[0], "alone", [("KV.GET", race.key)])
-            if not isinstance(read, list):
-                return
-            words = (*words, read[0])
+            words = (*words, self._old_contexts[race.key])
         replies = [one[0] for one in await _side_by_side([self._send(number, [words]) for number in nodes])]
         errors = _errors_in(replies)
-        may_miss_key = not race.allows(Need.MAJORITY) and len(errors) < len(replies)
+        may_miss_key = request != DELETE_WITH_CONTEXT and not race.allows(Need.MAJORITY) and len(errors) < len(replies)
         if any(not may_miss_key or to_model_reply(words, one) is not NOT_DONE for one in errors):
             self._report(ACCEPTED_CHECK, race, [words], replies)
 
-    async def _require_accepted(self, race: Race, number: int, form: str, commands: list[Words]) -> list[Any]:
+    async def _require_accepted(self, race: Race, number: int, form: str, commands: list[Words]) -> None:
         if form == "alone":
             replies = [(await self._send(number, [words]))[0] for words in commands]
         else:
@@ -166,7 +174,6 @@ class SideSimulation(OneFaultSimulation):
             self._report(ACCEPTED_CHECK, race, [(f"n{number}", form), *commands], replies)
         else:
             self._clients.counts.update(["right", f"{form} at {race.describe_side()}"])
-        return replies
 
     async def _require_refused(self, race: Race, number: int, commands: list[Words]) -> None:
         # Alone, the first of several commands might succeed, and give this side the key.
