@@ -3,6 +3,9 @@
 A *race* uses one key on one side. First, the requests that the table refuses there must fail as unavailable. Then its
 clients send the others through different nodes: alone, pipelined and in a MULTI. None of these may fail. At last, all
 clients try to remove the key.
+
+One failure is allowed, in a small share of requests: a plain SET is unknown if a racing command has read and replaced
+its value between its two rounds (`values.plain.second_round`).
 """
 
 from collections.abc import Callable, Coroutine, Iterable
@@ -19,7 +22,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.base.trace import KIND_FAULT, KIND_INVOKE, KIND_RESULT
 from quorate_testing.sim.mixed.operator import Operator
-from quorate_testing.sim.mixed.redis_port import NOT_DONE, Words, to_model_reply
+from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
 from quorate_testing.sim.model.commands import Error
 from quorate_testing.sim.one_fault.partition_table import DELETE_WITH_CONTEXT, KEY_TYPES, KeyType, Need, is_met
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
@@ -40,6 +43,7 @@ _RACES_PER_SECOND: Final = 4
 _CLIENTS_PER_RACE: Final = 4
 _TURNS_PER_CLIENT: Final = 4
 _KEYS_TRIED: Final = 64
+_OVERTAKEN_SHARE_MAX: Final = 0.01
 
 
 class Race(NamedTuple):
@@ -73,6 +77,11 @@ def _errors_in(replies: Iterable[object]) -> list[object]:
     return [one for one in flat if isinstance(to_model_reply(("",), one), Error)]
 
 
+def _is_overtaken_set(words: Words, reply: object) -> bool:
+    is_plain_set = words[0] == "SET" and words[3:4] in ((), ("EX",))
+    return is_plain_set and to_model_reply(words, reply) == UNKNOWN
+
+
 class SideSimulation(OneFaultSimulation):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         # With fewer than five hosts, a side of two has a replica of every key.
@@ -103,6 +112,9 @@ class SideSimulation(OneFaultSimulation):
             self.cluster.network.block(*pair)
         self._advance_to_change(_SETTLES_MS)
         self._run_all([self._run_race(race, self.cluster.streams.stream("race", at)) for at, race in enumerate(races)])
+        overtaken, right = self._clients.counts["overtaken SET"], self._clients.counts["right"]
+        if overtaken > _OVERTAKEN_SHARE_MAX * right:
+            self._violations.append(Violation(ACCEPTED_CHECK, f"{overtaken} SETs were unknown in {right} requests"))
         for pair in links:  # The check for leaks needs a whole cluster.
             self.cluster.network.unblock(*pair)
 
@@ -170,7 +182,10 @@ class SideSimulation(OneFaultSimulation):
             replies = [(await self._send(number, [words]))[0] for words in commands]
         else:
             replies = await self._send(number, commands if form == "pipelined" else [("MULTI",), *commands, ("EXEC",)])
-        if _errors_in(replies):
+        pairs = [] if form == "in MULTI" else zip(commands, replies, strict=True)
+        overtaken_count = len([words for words, reply in pairs if _is_overtaken_set(words, reply)])
+        self._clients.counts["overtaken SET"] += overtaken_count
+        if len(_errors_in(replies)) > overtaken_count:
             self._report(ACCEPTED_CHECK, race, [(f"n{number}", form), *commands], replies)
         else:
             self._clients.counts.update(["right", f"{form} at {race.describe_side()}"])
