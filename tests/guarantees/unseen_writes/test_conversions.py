@@ -259,7 +259,7 @@ def test_a_conditional_write_forwarded_during_a_conversion_gets_a_retryable_erro
     request = PutRequest(b"b", b"{k}0", delete=True, context=EMPTY_CONTEXT, condition=IF_UNCHANGED)
     for remaining_ms in (500, 0):
         cluster.coordinate(cluster.first, request, answers.append, remaining_ms)
-    assert [answer.kind for answer in answers] == ["unavailable", "caller"]
+    assert [answer.kind for answer in answers] == ["unavailable"] * 2
 
 
 # --- Nodes merge by the bucket's present setting.
