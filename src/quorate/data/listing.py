@@ -14,7 +14,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX, LIST_PAGE_KEYS_MAX
-from quorate.data.fan_out import for_each
+from quorate.data.fan_out import read_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
 from quorate.data.session import Failed, Session, raise_if_failure, stop_if_abandoned
@@ -141,7 +141,8 @@ async def scan(
         more, cursor = await _list_page(session, pattern, cursor, LIST_PAGE_KEYS_MAX)
         found += more
     if type_name:
-        types = await for_each(session, found, lambda name: generic.type_of(session, split_name(name)))
+        keys = list(map(split_name, found))
+        types = await read_each(session, keys, session.get, lambda _, value: generic.type_in(value))
         found = [name for name, held in zip(found, types, strict=True) if held == type_name]
     return found, cursor
 

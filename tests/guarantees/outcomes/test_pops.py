@@ -18,6 +18,7 @@ from tests.support.clusters.redis_cluster import (
     US,
     RedisCluster,
     Regions,
+    flatten,
     hold_back,
     on_key,
     send,
@@ -260,3 +261,11 @@ def test_a_half_closed_client_can_pop_again_once_the_node_has_recovered_from_a_s
     server = stalled_server(cluster)
     cluster.world.run(2 * CLIENT_SWEEP_INTERVAL_MS + 1)
     assert gets_job(cluster, server, "SPOP b:k", closes=True)
+
+
+def test_a_pop_from_many_always_writable_keys_takes_from_the_first_that_exists() -> None:
+    cluster, keys = RedisCluster(), " ".join([f"b:{at}" for at in range(9)])
+    cluster.call(1, "ZADD b:4 1 first; ZADD b:6 0 second; SET b:8 text")
+    for key, member in (b"b:4", b"first"), (b"b:6", b"second"):
+        assert flatten(cluster.call(2, f"ZMPOP 9 {keys} MIN"))[:2] == [key, member]
+    assert str(cluster.call(2, f"ZMPOP 9 {keys} MIN")).startswith("WRONGTYPE")

@@ -15,7 +15,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import INTERNAL_ERROR, Failure
 from quorate.data.database import TransactionTooLarge
 from quorate.data.failures import Abandoned
-from quorate.data.fan_out import for_each
+from quorate.data.fan_out import for_each, read_each
 from quorate.data.keys import SCRIPTS_NEED, Key, is_same_version, refuse_during_conversion, require_no_conflicts
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Failed, Operation, Session, size_of
@@ -53,7 +53,7 @@ async def watch(session: Session, keys: Sequence[Key]) -> dict[Key, Context]:
     """Read the current versions of these keys, to pass to `atomically` as `watched`."""
     require_no_conflicts(session.store, keys, "WATCH needs")
     session.adjust(reads_internally=True)
-    return {key: found.context for key, found in zip(keys, await for_each(session, keys, session.get), strict=True)}
+    return dict(await read_each(session, keys, session.get, lambda key, found: (key, found.context)))
 
 
 async def atomically[S: Session, T](
@@ -326,8 +326,11 @@ class CommitGroup:
                 reads[key] = self._charge_read(found)
             if not count % _READS_PER_STEP:
                 await self._session.pause()
-        if keys := [key for key in self._keys if key not in reads]:
+        keys = [key for key in self._keys if key not in reads]
+        if self._attempts.has_ticket:  # A request for a lock may wait at its leader, so the window stays narrow.
             reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
+        elif keys:
+            reads.update(await read_each(self._session, keys, read, lambda key, found: (key, found)))
 
     def _speculatively_read_keys(self) -> Sequence[Key]:
         """Return the keys that may be read from this node's local copies, because the commit will validate them."""

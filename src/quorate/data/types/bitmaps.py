@@ -11,6 +11,7 @@ from typing import Final, Literal, NamedTuple
 from quorate.base.failure import Code, CodedError
 from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 from quorate.data import slices
+from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.transactions.one_key import exclusively
@@ -167,7 +168,9 @@ async def combine(
 
     async def fold(session: Session, keys: list[Key], bits: int | None, size: int) -> tuple[int | None, int]:
         unpaused_bytes = 0
-        for key in keys:
+
+        async def add(key: Key) -> None:
+            nonlocal bits, size, unpaused_bytes
             value = await strings.get(session, key) or b""
             other, size = int.from_bytes(value, "little"), max(size, len(value))
             for _ in range(times[key]):
@@ -176,6 +179,13 @@ async def combine(
             if unpaused_bytes > _CHUNK_BYTES:
                 unpaused_bytes = 0
                 await session.pause()
+
+        # The operations are commutative, so the values may arrive in any order. A transaction has them already.
+        if session.workspace is None:
+            await for_each(session, keys, add)
+        else:
+            for key in keys:
+                await add(key)
         return bits, size
 
     # Read the sources that cannot join the transaction first, so that the target is read and written atomically.

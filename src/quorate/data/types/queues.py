@@ -9,7 +9,7 @@ the store completes the write.
 """
 
 from collections.abc import Callable, Sequence
-from itertools import chain
+from itertools import chain, compress
 from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.limits import FAN_OUT_REQUESTS_MAX, REQUEUE_MS_MAX
 from quorate.data import slices
+from quorate.data.fan_out import for_each
 from quorate.data.keys import Key
 from quorate.data.run_command import outcome_of
 from quorate.data.session import Operation, Session
@@ -182,6 +183,18 @@ async def holds_collection(session: Session, key: Key, kind: bytes) -> bool:
         return opened.kind == kind
     collection = (await session.get(key)).collection
     return collection is not None and collection.elements[0].name[:1] == kind
+
+
+async def without_absent(session: Session, keys: Sequence[Key]) -> list[Key]:
+    """Read `keys` side by side, and drop those that are absent. If a read fails, the key's pop reports that."""
+
+    async def may_exist(key: Key) -> bool:
+        reader = session.fork()
+        reader.adjust(reads_internally=True)
+        found = await outcome_of(reader, reader.get_before_write(key))
+        return isinstance(found, Failure) or found.found
+
+    return list(compress(keys, await for_each(session, keys, may_exist)))
 
 
 async def take(

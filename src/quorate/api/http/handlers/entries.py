@@ -17,11 +17,12 @@ from quorate.api.http.handlers.siblings import documents_of
 from quorate.base.keyspace import canonical_name, split_name
 from quorate.data import listing
 from quorate.data.entries import browsing
-from quorate.data.fan_out import for_each
+from quorate.data.fan_out import read_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.session import Session
+from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Sibling
 from quorate.values.key_summary import summary_of
 from quorate.values.versions.context_tokens import encode_context
@@ -113,12 +114,11 @@ async def find_entries(call: Call) -> web.StreamResponse:
 
 
 async def _summarise_keys(session: Session, keys: list[Key], cursor: str) -> EntriesDocument:
-    found = await for_each(session, keys, partial(_summarise_key, session))
+    found = await read_each(session, keys, session.get, partial(_summarise_key, session))
     return EntriesDocument([one for one in found if one.type != "none"], cursor or None)
 
 
-async def _summarise_key(session: Session, key: Key) -> EntrySummary:
-    found = await session.get(key)
+def _summarise_key(session: Session, key: Key, found: GetResult) -> EntrySummary:
     kind, size_bytes, expiry_ms = summary_of(key[1], found)
     preview = found.siblings[-1].value[:PREVIEW_BYTES].decode(errors="replace") if found.siblings else ""
     ttl_ms, names = _remaining_ttl_ms(session, expiry_ms), (name_of(key[0]), name_of(canonical_name(*key)))

@@ -29,7 +29,7 @@ from quorate.data.events import Events, pops_from_named_end, removes, stores, wr
 from quorate.data.failures import Failed
 from quorate.data.keys import refuse_during_conversion
 from quorate.data.session import Operation
-from quorate.data.types import sorted_sets
+from quorate.data.types import queues, sorted_sets
 from quorate.data.types.algebra import Operator
 from quorate.data.workspaces.operations import chain, then
 from quorate.values.collections.sorted_sets import Entry, RangeBound
@@ -40,6 +40,8 @@ from quorate.values.elements.rescoring import Aggregate, total
 _GROUP: Final = "sorted-set"
 _ZADD_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 _ZADD_OPTIONS: Final = frozenset([*_ZADD_CONDITIONS, b"CH", b"INCR"])
+_SERIAL_POPS_MAX: Final = 3
+"""With more always-writable keys, ZMPOP first finds those that exist, instead of trying each in turn."""
 _COUNT_OPTION: Final[dict[bytes, Convert]] = {
     b"COUNT": integer_option("COUNT", 1, INTEGER_MAX, "count should be greater than 0")
 }
@@ -168,7 +170,10 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
     is_whole = call.spans(keys)
     if not is_whole and len(keys) > 1:
         refuse_during_conversion(call.store, keys)
-    for part in [keys] if is_whole else [[key] for key in keys]:
+    candidates = keys
+    if not is_whole and call.workspace is None and len(keys) > _SERIAL_POPS_MAX:
+        candidates = await queues.without_absent(call, keys)
+    for part in [keys] if is_whole else [[key] for key in candidates]:
         try:
             taken = await pops.pop_from_first_nonempty(call, part, SORTED_SET, end == b"MAX", count)
         except Failed as error:
