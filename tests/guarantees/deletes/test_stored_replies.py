@@ -116,6 +116,22 @@ def test_an_update_that_races_with_a_delete_leaves_no_reply_with_the_item(delay_
     assert not records_with_secret(cluster)
 
 
+@pytest.mark.parametrize("delay_ms", [None, 0, 1, 2, 3])
+@pytest.mark.every_case
+def test_a_delete_through_any_of_four_nodes_leaves_no_reply_with_the_item(delay_ms):
+    """One node is no replica, and deletes without reading. The update comes first, or races with the delete."""
+    cluster = TableCluster(4)
+    cluster.create()
+    for node in cluster.nodes:
+        key = item(pk="a") if delay_ms is None else item(pk=f"a{node}")
+        cluster.ask("PutItem", node, Item=key | item(mail=SECRET))
+        updated = send_update(cluster, key, request_id=f"update{node}")
+        cluster.world.run(100 if delay_ms is None else delay_ms)
+        cluster.ask("DeleteItem", node, Key=key)
+        cluster.until(partial(bool, updated))
+        assert not records_with_secret(cluster)
+
+
 def test_no_redis_command_shows_update_records():
     cluster = cluster_with_reply()
     client = client_of(cluster, 2)

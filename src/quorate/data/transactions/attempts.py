@@ -285,9 +285,7 @@ class Attempts:
             return await self._commit(request)
         primary = primary_of(writes)
         labelled, close = self._transactions.label(primary)
-        assert labelled.delivery is not None, "it has a label"
-        # Mark the write as a retry, so that it leaves a completion record even if the primary key's value is unchanged.
-        first = replace(primary, delivery=replace(labelled.delivery, attempt=1))
+        first = replace(primary, delivery=labelled.delivery)
         commit = self._commit(request._replace(writes=[first if write is primary else write for write in writes]))
         result = await self._await_commit_outcome(commit, labelled, close)
         return result if isinstance(result, CommitResult) else CommitResult(result.done)

@@ -108,13 +108,17 @@ class Committer:
             return
         if node.view.has_bucket_epochs:
             request = await self._in_live_epochs(request)
-        primary = primary_of(await convert_in_slices(node, request.writes, _candidates_for_primary))
+        candidates = await convert_in_slices(node, request.writes, _candidates_for_primary)
+        primary = primary_of(candidates) if candidates else request.writes[0]
         if (put := await self._one_round.one_round_put(request, primary)) is not None:
             result = await self._backup_pause.outside(partial(self._one_round.try_commit, request, put))
             if result is not None:
                 reply(result)
                 return
         self._one_round.on_intents_used(primary)
+        if not candidates:
+            reply(_RETRY_RESULT)  # Intents need the version of their primary.
+            return
         commit = _CommitAttempt(node, request, primary, self._rounds_allowance_ms(), self._commit_limit_ms(request))
         await self._backup_pause.outside(partial(self._run_attempt, commit, reply))
 
@@ -332,6 +336,9 @@ class _CommitAttempt:
         step = Commit(self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)
         since_sent = _start_stopwatch(self._node)
         put = with_step(replace(self._primary, publication=self._request.publication), step)
+        if put.delivery is not None:
+            # As a retry, the put leaves a completion record even if the primary key's value is unchanged.
+            put = replace(put, delivery=replace(put.delivery, attempt=1))
         if len(self.written) > limits.ISOLATED_KEYS_MAX:  # The commit record takes a while to encode and to store.
             usual_ms = long_write_ms(self._node.ports.options.request_timeout_ms, len(changes_of(put)))
             put = replace(put, timeout_ms=usual_ms + len(self.written) // _KEYS_RECORDED_PER_MS_MIN)
