@@ -226,18 +226,31 @@ def test_an_mget_reads_a_key_again_only_beside_a_recent_write_of_its_tag() -> No
     assert sum(reads_key(message, b"{k}old") for _, _, message in cluster.sent) == 1
 
 
-@pytest.mark.parametrize("busy", ["a", "ab"])
-@pytest.mark.every_case
-def test_an_mget_answers_while_keys_of_its_tag_keep_changing(busy: str) -> None:
+def read_during(writes: str, every_ms: int) -> Any:
+    """Return the reply to an MGET, while a client keeps sending the pipeline `writes`."""
     cluster = tagged_cluster()
-    cluster.call(cluster.first, "SET b:{k}a 0; SET b:{k}b 0")
-    reader = session_of(cluster, cluster.fallback)
-    reader.send(*on_tag("MGET @a @b"))
-    for number in range(300):
-        for name in busy:
-            session_of(cluster, cluster.first).send(f"SET b:{{k}}{name} {number}")
-        cluster.world.run(1)
-        if reader.has_reply():
-            break
-    assert reader.has_reply()
-    assert isinstance(reader.replies()[0], list)
+    cluster.delay_ms[cluster.fallback] = 4 * every_ms
+    reader, writer = session_of(cluster, cluster.fallback), session_of(cluster, cluster.first)
+    for number in range(5_000 // every_ms):
+        writer.send(*on_tag(writes.replace("%", str(number))))
+        cluster.world.run(every_ms)
+        if number == 3:
+            reader.send(*on_tag("MGET @a @b"))
+        elif reader.has_reply():
+            return reader.replies()[0]
+    raise AssertionError("no reply")
+
+
+def test_an_mget_answers_while_one_key_of_its_tag_keeps_changing() -> None:
+    assert isinstance(read_during("SET @a %", 5), list)
+
+
+@pytest.mark.extended
+def test_an_mget_of_busy_counters_keeps_the_order_of_their_tag() -> None:
+    earlier, later = map(int, read_during("INCR @a; INCR @b", 5))
+    assert earlier >= later
+
+
+@pytest.mark.extended
+def test_an_mget_fails_if_it_cannot_check_the_order_of_its_tag() -> None:
+    assert str(read_during("SET @a %; SET @b %", 10)).startswith("UNAVAILABLE")

@@ -4,21 +4,28 @@ Once a read has found a write, every new read finds the writes before it. So if 
 the other keys of its tag are checked. If one of them has changed, the pass is repeated. A version that was found before
 a pass began needs no check, so one key that keeps changing delays nothing for long.
 
-No number of passes suffices while several keys keep changing. The last pass then counts unchecked.
-
-Rejected: failing in that case, as a reading MULTI does. A reader cannot tell a pipeline from independent writers, so an
-MGET of busy counters would fail for as long as they are busy.
+No number of passes suffices while several keys keep changing. The read then holds those keys at their coordinator, as a
+key transaction does, which pauses the changes of counters and collections. Puts of whole values bypass a hold. If they
+never pause, the read fails, as a reading MULTI does: it cannot tell a pipeline from independent writers.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from quorate.base import steps
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import canonical_name, hashed_part
-from quorate.data.fan_out import get_each
+from quorate.base.limits import FAN_OUT_WIDE_REQUESTS_MAX, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.data.fan_out import for_each, get_each
 from quorate.data.keys import Key, is_same_version, recent_time_at, shows_new_write
-from quorate.data.session import Operation, Session
+from quorate.data.session import Failed, Operation, Session
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Context
+from quorate.values.key_transactions import KEY_HOLD_MS_MAX
+from quorate.values.requests import FetchAndHold
 from quorate.values.versions.shared_times import has_shared_time
 
 OnKeyRead = Callable[[Key, GetResult], None]
@@ -28,7 +35,17 @@ ReadPass = Callable[[Session, Sequence[Key], OnKeyRead], Operation[None]]
 _REPEATS_MIN: Final = 2
 _REPEATS_MAX: Final = 16
 _REPEATED_KEYS_MAX: Final = 512
-"""A read of many keys is repeated less often, so that its repeats read about this many keys in all."""
+"""A read of many keys holds them after fewer repeats, which read about this many keys in all."""
+_HOLD_MS_MIN: Final = 50
+_HOLD_TO_REPEAT_FACTOR: Final = 3
+_RETRY_MS: Final = 10
+_KEEP_CHANGING: Final = Failure(
+    "unavailable",
+    "other clients keep overwriting several of these keys, so their tag's order of writes cannot be checked. Read them "
+    "separately, in a pipeline, or use a conflicts=none bucket",
+    code=Code.KEEPS_CHANGING,
+)
+"""It is not `overloaded`, because the node would then go on trying for as long as a client may wait."""
 
 
 async def read_in_order(session: Session, keys: Sequence[Key], take: OnKeyRead, read_pass: ReadPass) -> None:
@@ -36,17 +53,51 @@ async def read_in_order(session: Session, keys: Sequence[Key], take: OnKeyRead, 
     if not any(b"{" in key for _, key in keys):
         await read_pass(session, keys, take)
         return
+    clock = session.database.clock
+    ends_ms = clock.monotonic_ms() + (session.left_ms() or REQUEST_TIMEOUT_DEFAULT_MS)
     passes = _Passes(take, recent_time_at(session.now_ms()))
     await read_pass(session, keys, passes.take)
-    for _ in range(max(_REPEATS_MIN, min(_REPEATS_MAX, _REPEATED_KEYS_MAX // len(keys)))):
-        suspects = passes.end_pass()
-        if not suspects:
-            return
-        rereader = session.fork()
-        rereader.adjust(reads_internally=True)
-        if await passes.are_unchanged(rereader, suspects):
-            return
+    if not (suspects := passes.end_pass()):
+        return
+    rereader = session.fork()
+    rereader.adjust(reads_internally=True)
+    if await passes.are_unchanged(rereader, suspects):
+        return
+
+    async def repeat() -> bool:
+        """True if a further pass has missed no write."""
         await read_pass(rereader, keys, passes.take)
+        return await passes.are_unchanged(rereader, passes.end_pass())
+
+    began_ms, repeats = clock.monotonic_ms(), max(_REPEATS_MIN, min(_REPEATS_MAX, _REPEATED_KEYS_MAX // len(keys)))
+    for _ in range(repeats):
+        if await repeat():
+            return
+    hold_ms = _HOLD_MS_MIN + int(_HOLD_TO_REPEAT_FACTOR * (clock.monotonic_ms() - began_ms) / repeats)
+    if await _while_held(session, passes.checked_keys(), min(hold_ms, KEY_HOLD_MS_MAX), repeat):
+        return
+    while clock.monotonic_ms() < ends_ms and session.connected:
+        await session.pause(_RETRY_MS)
+        if await repeat():
+            return
+    raise Failed(_KEEP_CHANGING)
+
+
+async def _while_held(session: Session, keys: list[Key], hold_ms: int, repeat: Callable[[], Operation[bool]]) -> bool:
+    """Run `repeat` while the always-writable `keys` are held. A hold that fails only makes its success less likely."""
+    store, token = session.database.store, int(session.database.random() * 2**53)
+    held = [key for key in keys[:FAN_OUT_WIDE_REQUESTS_MAX] if not session.is_consensus_key(key)]
+    fetches = [FetchAndHold(*key, token, hold_ms) for key in held]
+
+    async def hold(fetch: FetchAndHold) -> None:
+        await steps.Wait(partial(store.put, fetch))
+
+    await for_each(session, fetches, hold)
+    try:
+        return await repeat()
+    finally:
+        for fetch in fetches:  # A second fetch takes over the hold, and keeps it for no time.
+            store.put(replace(fetch, hold_ms=0), lambda _: None)
 
 
 class _Passes:
@@ -80,6 +131,10 @@ class _Passes:
                 self._earlier.update(shown)
         self._new_writes_by_tag = {}
         return suspects
+
+    def checked_keys(self) -> list[Key]:
+        """Return the keys of each tag in which a pass has found a new write."""
+        return list(self._earlier)
 
     async def are_unchanged(self, session: Session, keys: list[Key]) -> bool:
         changed: list[Key] = []
