@@ -52,9 +52,11 @@ async def read_each[T](
     keys: Sequence[Key],
     read: Callable[[Key], Operation[GetResult]],
     take: Callable[[Key, GetResult], T],
+    window: FanOutWindow | None = None,
 ) -> list[T]:
     """Call `read` for each key, in a window. Returns what `take` makes of each value."""
-    window = new_window(session) if len(keys) > FAN_OUT_REQUESTS_MAX else None
+    if window is None and len(keys) > FAN_OUT_REQUESTS_MAX:
+        window = new_window(session)
 
     async def read_one(key: Key) -> T:
         found = await read(key)

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base import steps
+from quorate.base.admission.fan_out_window import FanOutWindow
 from quorate.base.failure import Failure
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.data import slices
@@ -45,10 +46,10 @@ async def overwrite(session: Session, writes: Sequence[DataWrite]) -> list[bool]
     keys = [(write.bucket, write.key) for write in writes]
     for bucket in dict(keys):
         require(session.account, Need.WRITE, bucket)
-    versions = await _read_versions(session, keys)
+    window = new_window(session)  # The puts begin with the size that the reads have reached.
+    versions = await _read_versions(session, keys, window)
     multi_puts = session.database.store.multi_puts
     shared_time = multi_puts.begin(keys, [context.time for context, _ in versions])
-    window = new_window(session)
 
     async def put(place: int) -> bool:
         write = writes[place]
@@ -71,7 +72,7 @@ async def overwrite(session: Session, writes: Sequence[DataWrite]) -> list[bool]
         multi_puts.end(shared_time)
 
 
-async def _read_versions(session: Session, keys: list[Key]) -> list[_Version]:
+async def _read_versions(session: Session, keys: list[Key], window: FanOutWindow) -> list[_Version]:
     """Read the keys' versions. If too few replicas answer, any one will do, or none, because the write must go on."""
     store = session.store
     r_by_bucket = {bucket: store.bucket_properties(bucket).r_before_write for bucket in dict(keys)}
@@ -87,7 +88,7 @@ async def _read_versions(session: Session, keys: list[Key]) -> list[_Version]:
             found = await steps.Wait(partial(store.get, replace(request, r=1)))
         return found if isinstance(found, GetResult) else _ABSENT
 
-    return await read_each(session, keys, read, lambda _, found: (found.context, found.found))
+    return await read_each(session, keys, read, lambda _, found: (found.context, found.found), window)
 
 
 async def read_whole(session: Session, keys: Sequence[Key], take: Callable[[Key, GetResult], None]) -> None:

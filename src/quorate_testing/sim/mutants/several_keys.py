@@ -49,13 +49,14 @@ def an_mget_waits_for_no_mset(patches: Patches) -> None:
 def pipelined_msets_rely_on_their_timestamps(patches: Patches) -> None:
     versions_by_session: dict[Session, dict[Key, Any]] = {}
 
-    async def read_once(session: Session, keys: list[Key]) -> list[Any]:
+    async def read_once(session: Session, keys: list[Key], window: Any) -> list[Any]:
         known = versions_by_session.pop(session, None)
-        return await read_versions(session, keys) if known is None else [known[key] for key in keys]
+        return await read_versions(session, keys, window) if known is None else [known[key] for key in keys]
 
     async def overwrite_side_by_side(joined: list[joined_commands.JoinedCommand]) -> list[Any]:
         keys = list({(step.bucket, step.key): None for command in joined for step in command.writes})
-        known = dict(zip(keys, await read_versions(joined[0].call, keys), strict=True))
+        window = fan_out.new_window(joined[0].call)
+        known = dict(zip(keys, await read_versions(joined[0].call, keys, window), strict=True))
 
         async def overwrite(command: joined_commands.JoinedCommand) -> Any:
             versions_by_session[command.call] = known
