@@ -197,9 +197,11 @@ class _Commit(ElementOperation):
         return None if changed is record else changed, found.marker
 
     def _precedes_overwrites(self, record: Record) -> bool:
-        """True if the transaction can count as done before the SETs in `record`. One with an id must store that."""
+        """True if the transaction can count as done before the SETs in `record`. A write with an id cannot, because
+        its retries look for that id."""
         commit, hold = self._commit, self._hold
-        if hold.confirmed is None or state_of(hold.confirmed) != commit.read or commit.forward_id:
+        must_store_id = commit.forward_id != 0 and len(commit.changes) > 1
+        if hold.confirmed is None or state_of(hold.confirmed) != commit.read or must_store_id:
             return False
         is_near = self._node.view.is_near
         return self._is_current and is_overwritten(record, commit.read.version.clock, hold.began_time, is_near)
