@@ -6,6 +6,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from quorate.base.failure import Failure
+from quorate.dynamo.quorum.messages import ForwardReply
+from quorate.net.messages import PeerMessage
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.small_cluster import SmallCluster
 from tests.support.protocols.cluster_client import ClusterClient, session_of
 from tests.support.protocols.command_examples import lines_of
@@ -334,3 +338,19 @@ def test_a_batch_on_a_key_that_its_side_lacks_merges_like_single_commands(replic
     for (_, lines, read), same in zip(cases, keys, strict=True):
         values = [(run(cluster.there, on(key, read)), run(cluster.there, f"TTL {key}") // 100) for key in same]
         assert values[0] == values[1] == values[2], lines
+
+
+@pytest.mark.extended
+def test_a_fallback_coordinates_if_the_one_before_it_refuses_as_quorate_0_17_does() -> None:
+    def refuse_forwards(cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
+        if isinstance(message, ForwardPut):
+            cluster.send_on_link(target, sender, ForwardReply(message.id, Failure("unavailable", "no replica")))
+        else:
+            cluster.send_on_link(sender, target, message)
+
+    cluster = Partition(0)
+    key = cluster.new_key()
+    cluster.begin()
+    cluster.interceptor = refuse_forwards
+    assert [run(cluster.here, on(key, line)) for line in lines_of("INCR $k; EXPIRE $k 900; SET $k 5")] == [1, 1, b"OK"]
+    assert cluster.here.multi([f"INCR {key}", f"GET {key}"]) == [6, b"6"]

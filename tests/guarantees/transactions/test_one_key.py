@@ -194,6 +194,18 @@ def test_a_multi_that_sets_keep_overtaking_takes_effect_before_them(command: str
     assert cluster.client(1).pipeline(f"GET {KEY}", f"TTL {KEY}") == [b"2", -1]
 
 
+def test_a_failed_condition_with_an_operation_id_ends_although_sets_keep_overtaking_it() -> None:
+    cluster = Cluster()
+    client, writer = cluster.client(cluster.replicas[1]), cluster.client(cluster.replicas[0])
+    writer.call("SET", KEY, "0")
+    client.send(f"KV.PUT {KEY} mine IF ABSENT OP a")
+    for value in "12":
+        cluster.before_commit(client, partial(writer.call, "SET", KEY, value))
+    cluster.holds = lambda sender, target, message: is_commit(message)
+    assert not isinstance(client.reply(), Exception)
+    assert writer.call("GET", KEY) == b"2"
+
+
 def test_a_multi_does_not_vanish_behind_a_put_that_has_not_seen_it() -> None:
     cluster = Cluster()
     client, writer = cluster.client(cluster.replicas[1]), cluster.client(cluster.replicas[0])

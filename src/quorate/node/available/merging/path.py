@@ -101,7 +101,8 @@ class MergingPath(Path[Put[MergingWrite]]):
         request, others = put.request, self.peers.demoted_last(put.placement.other_read_replicas)
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_steady_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
-        if not targets and self._has_only_fallbacks(put):
+        goes_to_fallbacks = not targets and self._has_only_fallbacks(put)
+        if goes_to_fallbacks:
             targets = self._earlier_fallbacks(put)
         policy: RepeatById
         if type(request) is ChangeElements and _replaces_key(request) and may_repeat(request):
@@ -111,6 +112,7 @@ class MergingPath(Path[Put[MergingWrite]]):
         else:
             policy = RepeatById(put)
         forward = ForwardOperation(self.parts, put, targets, policy)
+        forward.is_own_turn_next = goes_to_fallbacks
         if put.placement.first_sides:
             forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
         return forward
