@@ -114,6 +114,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "locks",
             "sides",
             "spares",
+            "sick-host",
             "clocks",
             "peak",
         ]
@@ -128,6 +129,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "one-key: MULTIs and scripts on single always-writable keys. "
     "one-fault: every reply equals a single Redis's, while one host at a time is faulty. "
     "spares: the same, while faulty hosts are replaced automatically. "
+    "sick-host: the same, while a host fails to read or write, or is far away, and the others must answer in time. "
     "claims: clients race for the same numbers, members and keys, under the same faults. "
     "locks: clients race for locks under those faults, while hosts join. "
     "sides: clients race on each side of a partition. "

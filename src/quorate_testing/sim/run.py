@@ -62,6 +62,7 @@ from quorate_testing.sim.one_fault.claims import ClaimSimulation
 from quorate_testing.sim.one_fault.dead_hosts import SpareSimulation
 from quorate_testing.sim.one_fault.locks import LockSimulation
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
+from quorate_testing.sim.one_fault.sick_hosts import SickHostSimulation
 from quorate_testing.sim.one_fault.sides import SideSimulation
 from quorate_testing.sim.one_fault.wrong_clocks import ClockSimulation
 from quorate_testing.sim.one_key.run import OneKeySimulation
@@ -553,6 +554,7 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "locks": LockSimulation,
     "sides": SideSimulation,
     "spares": SpareSimulation,
+    "sick-host": SickHostSimulation,
     "clocks": ClockSimulation,
     "peak": PeakSimulation,
 }

@@ -63,6 +63,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "locks",
         "sides",
         "spares",
+        "sick-host",
         "clocks",
         "peak",
     ] = "storage"

@@ -1,21 +1,30 @@
 """Planted bugs that let one faulty host change an answer."""
 
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.get_operation import GetOperation
+from quorate.node.available.plain.put import ExtendedPut
+from quorate.node.common.health.distance import Distance
 from quorate.node.common.peers.indirect_requests import IndirectRequests
 from quorate.node.common.peers.outages import Outages
 from quorate.values.crdt.claims import Rivals
 from quorate.values.plain import second_round
 from quorate.values.versions import algebra
+from quorate_testing.sim.base.fault_kinds import SLOW_DISK
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.one_fault import claims
 from quorate_testing.sim.one_fault.clients import CHECK_NAME
+from quorate_testing.sim.one_fault.sick_hosts import FAR_HOST, FLAPPING_HOST, IN_TIME_CHECK, STEADY_LEAD_CHECK
 
 _PAUSES = SimOptions(workload="one-fault", seconds=20, faults=("pause",))
 _CUTS = SimOptions(workload="one-fault", seconds=20, faults=("isolate",))
 _LOSSES = SimOptions(workload="one-fault", seconds=10, faults=("loss",))
 _RACES = SimOptions(workload="claims", seconds=20, faults=("pause", "loss", "flap"))
+_FAR_HOST = SimOptions(workload="sick-host", seconds=2, faults=(FAR_HOST,))
+_FLAPPING_HOST = SimOptions(workload="sick-host", seconds=2, faults=(FLAPPING_HOST,))
+_SLOW_DISKS = SimOptions(workload="sick-host", seconds=4, faults=(SLOW_DISK,))
+_WHY_SICK = "only there must the healthy hosts answer in time, and the leads stay where they are"
 _WHY_RACES = "only there do clients race for the same replies while a majority is reachable"
 _WHY = "the other workloads allow what several faults can cause"
 
@@ -51,3 +60,21 @@ def a_lossy_host_counts_fallbacks(patches: Patches) -> None:
 @mutant("A claim gets its reply although a replica holds a rival.", (claims.CHECK_NAME,), _RACES, _WHY_RACES)
 def a_claim_ignores_its_rivals(patches: Patches) -> None:
     patches.replace(Rivals, "_is_unseen", lambda self, actor, counter: False)
+
+
+@mutant("A far host keeps its leads, and still coordinates.", (IN_TIME_CHECK,), _FAR_HOST, _WHY_SICK)
+def a_far_host_keeps_its_roles(patches: Patches) -> None:
+    async def never_far(self: Distance, own: object) -> bool:
+        return False
+
+    patches.replace(Distance, "_compare", never_far)
+
+
+@mutant("A put does not wait for acknowledgements after its default limit.", (IN_TIME_CHECK,), _SLOW_DISKS, _WHY_SICK)
+def a_late_acknowledgement_is_discarded(patches: Patches) -> None:
+    patches.replace(ExtendedPut, "_may_wait", lambda self: False)
+
+
+@mutant("A flapping host takes its leads back each time.", (STEADY_LEAD_CHECK,), _FLAPPING_HOST, _WHY_SICK)
+def a_flapping_host_takes_its_leads_back(patches: Patches) -> None:
+    patches.replace(Peers, "is_fit_to_lead", lambda self, member: member not in self.detector.demoted)

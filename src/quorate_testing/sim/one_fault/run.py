@@ -77,6 +77,8 @@ class JudgingClients(Protocol):
 class OneFaultSimulation:
     """One run, built from its seed. It is also the `World` of its clients."""
 
+    fault_kinds: tuple[str, ...] = (*FAULTS, SLOW_DISK, HUNG_DISK)
+
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         self.seed = seed
         self.options = options
@@ -160,7 +162,7 @@ class OneFaultSimulation:
         self._changed_ms = self.now_ms()
         for number in range(count):
             steps.run(self._clients.run_client(self.cluster.streams.stream("client", number)), ended.append)
-        kinds = [kind for kind in (*FAULTS, SLOW_DISK, HUNG_DISK) if kind in self.options.faults]
+        kinds = [kind for kind in self.fault_kinds if kind in self.options.faults]
         ends_ms = self.now_ms() + 1000 * self.options.seconds
         while self.now_ms() < ends_ms:
             self._advance_to_change(rng.uniform(200, 1_500))
