@@ -26,7 +26,8 @@ FILES_ALLOWED_TO_SLEEP = frozenset(
 )
 """The files that may call `time.sleep`. A start waits for the lock of a process that is ending. Commands poll a
 membership change, a backfill or a change feed. Closing a store polls for the end of its flush, because RocksDB's own
-wait can hang. The synchronous client pauses between retries. An import that follows Redis polls for changes and
+wait can hang, and a thread rests between the removals of logs.
+The synchronous client pauses between retries. An import that follows Redis polls for changes and
 Ctrl-C, and waits for a quiet period. `import --rate` pauses between batches. No event reports the exit of
 a process that is not a child."""
 

@@ -10,7 +10,6 @@ checksums, which would be slow in Python. Records have their own, and sequence n
 import os
 import re
 import struct
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -21,8 +20,6 @@ from quorate.adapters.storage.rocksdb_logs import BLOCK_BYTES
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES
 
 ARCHIVE_NAME: Final = "archive"
-_REMOVAL_REST_FACTOR: Final = 4
-_REMOVAL_REST_S_MAX: Final = 0.1
 _RECORD_HEADER: Final = struct.Struct("<4xHB")
 _BATCH_HEADER: Final = struct.Struct("<QI")
 _WHOLE, _LAST = 1, 4
@@ -50,16 +47,6 @@ class WriteBatch(NamedTuple):
 def archived_logs(database: Path) -> list[Path]:
     """Return the logs that the store no longer needs, the oldest first."""
     return sorted((database / ARCHIVE_NAME).glob("[0-9]*.log"), key=lambda log: int(log.stem))
-
-
-def remove_archived_log(log: Path) -> None:
-    """Remove a finished log, and then leave the disk alone for a while. Blocks, and raises `OSError`.
-
-    A flush finishes several logs together. Syncs would wait while the file system discards the blocks of them all.
-    """
-    began_s = time.monotonic()
-    log.unlink(missing_ok=True)
-    time.sleep(min(_REMOVAL_REST_FACTOR * (time.monotonic() - began_s), _REMOVAL_REST_S_MAX))
 
 
 class LogReader:

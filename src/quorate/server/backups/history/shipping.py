@@ -18,8 +18,9 @@ import msgspec
 from quorate._process import python_command
 from quorate.adapters.runtime.system import LoopScheduler
 from quorate.adapters.runtime.threads import in_thread
-from quorate.adapters.storage.history.log_reader import archived_logs, remove_archived_log
+from quorate.adapters.storage.history.log_reader import archived_logs
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
+from quorate.adapters.storage.rocksdb_space import remove_archived_log
 from quorate.base.limits import HISTORY_SPOOL_FRACTION_MAX
 from quorate.interface.backups.history import OVERDUE_S, Span
 from quorate.metadata.history import HistorySetting

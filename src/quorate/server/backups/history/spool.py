@@ -15,8 +15,9 @@ from msgspec.structs import replace
 
 from quorate._platform import sync_file
 from quorate.adapters.storage.atomic_files import replace_file
-from quorate.adapters.storage.history.log_reader import LogPosition, LogReader, archived_logs, remove_archived_log
+from quorate.adapters.storage.history.log_reader import LogPosition, LogReader, archived_logs
 from quorate.adapters.storage.history.replay import SegmentWriter
+from quorate.adapters.storage.rocksdb_space import remove_archived_log
 from quorate.base.limits import MIB
 from quorate.metadata.history import HistorySetting
 from quorate.replica.history.net_changes import NEW_STORE, NetChanges, Progress, Second
