@@ -1,6 +1,7 @@
 from dataclasses import dataclass
 
 from fastapi import FastAPI
+from orders import Order, place_order, set_up
 
 import quorate
 
@@ -16,6 +17,7 @@ def union(a: Cart, b: Cart) -> Cart:
 
 def create_app(db: quorate.Client) -> FastAPI:
     app = FastAPI()
+    set_up(db)
     carts = db.bucket("carts", type=Cart, merge=union)
 
     @app.put("/carts/{user}/{item}")
@@ -26,5 +28,9 @@ def create_app(db: quorate.Client) -> FastAPI:
     def show(user: str) -> list[str]:
         cart = carts.get(user).value
         return sorted(cart.items) if cart else []
+
+    @app.put("/orders/{user}/{order_id}")
+    def check_out(user: str, order_id: str) -> None:
+        place_order(db, f"{user}/{order_id}", Order(user, show(user)))
 
     return app

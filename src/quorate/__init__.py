@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         WrongType,
     )
     from quorate.client.asynchronous_indexes import Change
+    from quorate.client.asynchronous_queues import Entry, Item
     from quorate.client.synchronous import (
         Bucket,
         Changes,
@@ -45,7 +46,9 @@ if TYPE_CHECKING:
     )
     from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
     from quorate.client.synchronous_locks import Lock
+    from quorate.client.synchronous_queues import Group, List, Stream, TransactionList, TransactionStream
     from quorate.client.values import Codec, Got, Sibling
+    from quorate.client.write_context import WriteContext
     from quorate.dynamo.ring.ring import Ring
     from quorate.local_cluster import LocalCluster, local
 
@@ -62,9 +65,13 @@ __all__ = [
     "Codec",
     "ConditionNotMet",
     "Counter",
+    "Entry",
     "Forbidden",
     "Got",
+    "Group",
     "Index",
+    "Item",
+    "List",
     "LocalCluster",
     "Lock",
     "LockNotHeld",
@@ -78,10 +85,14 @@ __all__ = [
     "SiblingsError",
     "SortedSet",
     "StartupError",
+    "Stream",
     "Transaction",
     "TransactionBucket",
+    "TransactionList",
+    "TransactionStream",
     "TypedBucket",
     "Unavailable",
+    "WriteContext",
     "WrongType",
     "aio",
     "connect",
@@ -91,8 +102,12 @@ __all__ = [
 _MODULE_OF = dict.fromkeys(("Bucket", "Client", "Transaction", "TypedBucket", "connect"), "quorate.client.synchronous")
 _MODULE_OF |= dict.fromkeys(("Changes", "Index", "Lock", "TransactionBucket"), "quorate.client.synchronous")
 _MODULE_OF |= dict.fromkeys(("Counter", "Map", "Set", "SortedSet"), "quorate.client.synchronous_collections")
+_MODULE_OF |= dict.fromkeys(("Group", "List", "Stream"), "quorate.client.synchronous_queues")
+_MODULE_OF |= dict.fromkeys(("TransactionList", "TransactionStream"), "quorate.client.synchronous_queues")
+_MODULE_OF |= dict.fromkeys(("Entry", "Item"), "quorate.client.asynchronous_queues")
 _MODULE_OF |= {"Change": "quorate.client.asynchronous_indexes", "Ring": "quorate.dynamo.ring.ring"}
 _MODULE_OF |= dict.fromkeys(("Codec", "Got", "Sibling"), "quorate.client.values")
+_MODULE_OF |= {"WriteContext": "quorate.client.write_context"}
 _MODULE_OF |= dict.fromkeys(("LocalCluster", "local"), "quorate.local_cluster")
 
 

@@ -7,8 +7,10 @@ from quorate.client.asynchronous import Bucket, Client, TypedBucket, connect
 from quorate.client.asynchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.asynchronous_indexes import Change, Changes, Index
 from quorate.client.asynchronous_locks import Lock
-from quorate.client.asynchronous_transactions import Transaction, TransactionBucket
+from quorate.client.asynchronous_queues import Entry, Group, Item, List, Stream
+from quorate.client.asynchronous_transactions import Transaction, TransactionBucket, TransactionList, TransactionStream
 from quorate.client.values import Codec, Got, Sibling
+from quorate.client.write_context import WriteContext
 from quorate.dynamo.ring.ring import Ring
 
 if TYPE_CHECKING:
@@ -22,8 +24,12 @@ __all__ = [
     "Client",
     "Codec",
     "Counter",
+    "Entry",
     "Got",
+    "Group",
     "Index",
+    "Item",
+    "List",
     "LocalCluster",
     "Lock",
     "Map",
@@ -31,9 +37,13 @@ __all__ = [
     "Set",
     "Sibling",
     "SortedSet",
+    "Stream",
     "Transaction",
     "TransactionBucket",
+    "TransactionList",
+    "TransactionStream",
     "TypedBucket",
+    "WriteContext",
     "connect",
     "local",
 ]

@@ -29,6 +29,16 @@ def test_a_stopping_node_does_not_begin_a_lone_pop():
         assert worker.replies() == [] and other.call("LLEN", "b:jobs") == 1
 
 
+def test_a_stopping_node_tells_a_python_client_that_its_pop_was_not_done():
+    clients = Clients(3)
+    worker = clients.client(2)
+    worker.call("KV.CLUSTER", "UNORDERED")
+    worker.call("LPUSH", "b:jobs", "job")
+    clients.servers[2].is_stopping = True
+    assert worker.call("RPOP", "b:jobs").startswith("UNAVAILABLE")
+    assert worker.call("LLEN", "b:jobs") == 1
+
+
 INCR = command("INCR", "b:count")
 PIPELINES = {
     "a pop": ([INCR + command("LPOP", "b:jobs") + INCR], 3),

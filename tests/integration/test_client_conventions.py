@@ -108,6 +108,20 @@ def test_the_synchronous_client_loads_no_module_that_it_does_not_need(shared_nod
     assert not {"asyncio", "ssl", "logging", "pydantic", "opentelemetry", "quorate.metadata.contents"} & {*loaded}
 
 
+def test_trace_spans_of_streams_name_their_key(shared_node):
+    provider, exporter = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    with quorate.connect(
+        shared_node.address(1), tracing=provider, trace_keys=True, timeout_ms=PATIENT_TIMEOUT_MS
+    ) as db:
+        db.bucket("traced").configure(conflicts="none")
+        exporter.clear()
+        group = db.bucket("traced").stream("events").group("mailers")
+        group.create()
+        group.read("ann", timeout=0.01)
+    assert {span.attributes["quorate.keys"] for span in exporter.get_finished_spans()} == {("events",)}
+
+
 def test_the_client_imports_without_opentelemetry_and_needs_it_only_for_tracing():
     program = """
 import importlib, pkgutil, sys

@@ -16,10 +16,12 @@ SYNTAX: Final = {
                "one. A value with a JSON content type must be valid JSON."),
     "KV.DEL": ("key [CTX context] [W n] [STRICT] [OP id] [TIMEOUT ms] [IF condition] [IMPORT]",
                "Deletes a key, and returns the new context."),
-    "KV.TRANSACT": ("[IF key context] [PUT|IMPLIED key value content-type ttl|@unix-ms] [DEL key] …",
+    "KV.TRANSACT": ("[IF key context] [PUT|IMPLIED key value content-type ttl|@unix-ms] [DEL key] "
+                    "[LPUSH|RPUSH|XADD key count argument …] …",
                     "Runs a transaction, and returns `OK`. If a key has changed, writes nothing, and returns a "
                     "`KV.GET` reply for each `IF`. With a `ttl` of -1, a key with an `IF` keeps its TTL, and any other "
-                    "gets the bucket's."),
+                    "gets the bucket's. A push has `count` further arguments of that command, and follows the other "
+                    "writes."),
     "KV.KEYS": ("bucket [PREFIX text] [LIMIT n] [CURSOR cursor] [LOCAL] [TIMEOUT ms]",
                 "Returns `[cursor, keys]`. The last page has an empty cursor."),
     "KV.RANGE": ("prefix [FROM text] [TO text] [REV] [VALUES] [LIMIT n] [CURSOR cursor] [LOCAL] [TIMEOUT ms]",

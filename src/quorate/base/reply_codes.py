@@ -34,6 +34,7 @@ class ReplyCode(StrEnum):
     NOT_AN_INTEGER = "not-an-integer"
     NOT_A_FLOAT = "not-a-float"
     UNKNOWN_COMMAND = "unknown-command"
+    GROUP_EXISTS = "group-exists"
 
 
 _BY_FAILURE_CODE: Final = {Code[one.name]: one for one in ReplyCode if one.name in Code.__members__}
@@ -42,6 +43,7 @@ _BY_REDIS_PHRASE: Final = {
     "value is not a valid float": ReplyCode.NOT_A_FLOAT,
     "value is not a float": ReplyCode.NOT_A_FLOAT,
     "unknown command": ReplyCode.UNKNOWN_COMMAND,
+    "Consumer Group name already exists": ReplyCode.GROUP_EXISTS,
 }
 """Errors whose text Redis defines. Its clients compare that text, so the reply cannot carry a code."""
 

@@ -25,6 +25,7 @@ from quorate.base.reply_codes import ReplyCode
 from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set, SortedSet
 from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
 from quorate.client.asynchronous_locks import Lock
+from quorate.client.asynchronous_queues import List, Stream
 from quorate.client.asynchronous_transactions import Function, run_transaction
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.calls.batches import read_all, write_all
@@ -779,6 +780,15 @@ class Bucket[Written = Any, Read = Any]:
         except QuorateError:
             return frozenset()
         return frozenset(member["report"].get("ring_version") for member in members)
+
+    def stream(self, key: Key) -> Stream[Written]:
+        """Return the stream under `key`. The bucket must have `conflicts=none`."""
+        return Stream(self._calls, self._name, key, self._codec)
+
+    # This comes last, because it hides the built-in `list` from the annotations below it.
+    def list(self, key: Key) -> List[Written]:
+        """Return the list under `key`, which serves as a queue. The bucket must have `conflicts=none`."""
+        return List(self._calls, self._name, key, self._codec)
 
 
 type TypedBucket[Written = Any] = Bucket[Written, Written | None]

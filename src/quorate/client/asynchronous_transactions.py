@@ -10,15 +10,17 @@ from typing import Any, overload
 from uuid import uuid4
 
 from quorate.base.errors import CallerError, PeerError, Unavailable
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import slot_of_name, split_name
 from quorate.base.limits import ISOLATED_KEYS_MAX
+from quorate.client.asynchronous_queues import encode_entry, encode_values, push_verb
 from quorate.client.calls import Calls, document
 from quorate.client.flattening import check_keys, needs_check, refuse_flattening
 from quorate.client.indexed_writes import codec_for_write
 from quorate.client.policy.pauses import TransactionTime
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.typed import codec_of, encode_update
-from quorate.client.values import Codec, Got, encode_value, got_of_reply, refuse_collection
+from quorate.client.values import Codec, Got, encode_value, got_of_reply, refuse_collection, without_merge
 from quorate.client.wire import commands
 from quorate.client.wire.commands import Key, Seconds
 from quorate.client.wire.protocol import Command, Reply, Safety, encode
@@ -38,6 +40,8 @@ class Transaction:
         self._replies_by_key: Replies = {}
         self._clauses_by_key: dict[bytes, tuple[bytes, ...]] = {}
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
+        self._pushes_by_key: dict[bytes, list[tuple[bytes, ...]]] = {}
+        """The clauses that push to each list or stream. They follow the key's clause in `_clauses_by_key`."""
         self._deleted: set[bytes] = set()
         """The names of the keys that the function has deleted, so that a later put creates them anew."""
         self._writes_called: list[Any] = []
@@ -78,7 +82,26 @@ class Transaction:
         return _WatchedBucket(self, commands.bucket_of(name), codec_of(codec, type, merge))
 
     def __repr__(self) -> str:
-        return f"<Transaction: {len(self._replies_by_key)} keys read, {len(self._clauses_by_key)} written>"
+        return f"<Transaction: {len(self._replies_by_key)} keys read, {len(self._written_keys())} written>"
+
+    def _written_keys(self) -> set[bytes]:
+        return {*self._clauses_by_key, *self._pushes_by_key}
+
+    def _discard_writes(self) -> None:
+        self._clauses_by_key.clear()
+        self._pushes_by_key.clear()
+
+    def _record_push(self, verb: str, name: bytes, arguments: list[bytes]) -> None:
+        self._check_open()
+        if self._calls.level() < LEVEL_0_18:
+            raise CallerError(
+                f"a push in a transaction needs feature level {LEVEL_0_18}. Finish the upgrade to Quorate 0.18"
+            )
+        self._pushes_by_key.setdefault(name, []).append((verb.encode(), name, b"%d" % len(arguments), *arguments))
+
+    def _refuse_after_push(self, name: bytes, key: Key) -> None:
+        if name in self._pushes_by_key:
+            raise CallerError(f"a transaction cannot get, put or update {key!r} after it has pushed to that key")
 
     def _check_open(self) -> None:
         if not self._is_open:
@@ -131,7 +154,7 @@ class Transaction:
             RUNNING_TRANSACTION.reset(token)
         if any(write.cr_frame is not None for write in self._writes_called):
             raise CallerError("nothing was written, because the function did not await one of the transaction's writes")
-        if isinstance(result, CoroutineType) and not (self._replies_by_key or self._clauses_by_key):
+        if isinstance(result, CoroutineType) and not (self._replies_by_key or self._written_keys()):
             raise CallerError(
                 f"nothing was written, because {result.__qualname__}() is a coroutine that has not run. Use a client "
                 "from quorate.aio, and await it in the transaction's function"
@@ -141,9 +164,10 @@ class Transaction:
     async def _commit(self) -> Replies | None:
         """Try to commit. Return None on success, or the keys' current values after a conflict."""
         is_snapshot = self._replies_by_key.keys() <= self._snapshot.keys() and not self._has_read_past_snapshot
-        if is_snapshot and not self._clauses_by_key:
+        written = self._written_keys()
+        if is_snapshot and not written:
             return None
-        count = len({*self._clauses_by_key, *self._replies_by_key})
+        count = len({*written, *self._replies_by_key})
         if count > ISOLATED_KEYS_MAX:
             raise CallerError(
                 f"a transaction can use at most {ISOLATED_KEYS_MAX} keys, but this one has {count}; split it"
@@ -153,10 +177,11 @@ class Transaction:
             if name in self._deleted and write[0] != b"DEL":
                 clauses.append((b"DEL", name))
             clauses.append(write)
+        clauses += [push for pushes in self._pushes_by_key.values() for push in pushes]
         head = encode(b"KV.TRANSACT", *[part for clause in clauses for part in clause])
-        safety = Safety.ONCE if self._clauses_by_key else Safety.READ
+        safety = Safety.ONCE if written else Safety.READ
         # Route by the smallest key, so that transactions on the same keys go to the same node.
-        first = min(self._clauses_by_key or self._replies_by_key)
+        first = min(written or self._replies_by_key)
         command = Command("the transaction", head, bytes, safety, slot_of_name(first), also=list)
         reply = await self._execute(command, split_name(first)[0])
         if not isinstance(reply, list):
@@ -189,6 +214,7 @@ class TransactionBucket[Written = Any, Read = Any]:
         """What the key holds, including this transaction's own writes. Those have no context and no times yet."""
         transaction, name, codec = self._transaction, commands.name_of(self._name, key), codec or self._codec
         transaction._check_open()
+        transaction._refuse_after_push(name, key)
         if write := transaction._clauses_by_key.get(name):
             return Got("", [[write[2], write[3], 0, 0]] if write[0] != b"DEL" else [], codec, key)
         reply = await transaction._read_stored(self._name, key)
@@ -211,6 +237,7 @@ class TransactionBucket[Written = Any, Read = Any]:
         if needs_check(level, value, content_type, writer):
             await self._refuse_flattening(name, key)
         self._transaction._check_open()
+        self._transaction._refuse_after_push(name, key)
         data, stored_type = encode_value(value, content_type, writer)
         is_implied = content_type is None and commands.must_mark_implied(data, level)
         verb = b"IMPLIED" if is_implied else b"PUT"
@@ -264,11 +291,47 @@ class TransactionBucket[Written = Any, Read = Any]:
         self._transaction._check_open()
         self._transaction._clauses_by_key[name] = (b"DEL", name)
         self._transaction._deleted.add(name)
+        self._transaction._pushes_by_key.pop(name, None)
+
+    def stream(self, key: Key) -> TransactionStream[Written]:
+        """Return the stream under `key`, to append to it when the transaction commits."""
+        return _WatchedStream(self._transaction, commands.name_of(self._name, key), self._codec)
+
+    def list(self, key: Key) -> TransactionList[Written]:
+        """Return the list under `key`, to push to it when the transaction commits."""
+        return _WatchedList(self._transaction, commands.name_of(self._name, key), self._codec)
+
+
+class _TransactionQueue:
+    def __init__(self, transaction: Transaction, name: bytes, codec: Codec | None) -> None:
+        self._transaction = transaction
+        self._name = name
+        self._codec = without_merge(codec)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__.replace('_Watched', 'Transaction')} {commands.key_text(self._name)!r}>"
+
+
+class TransactionList[Value = Any](_TransactionQueue):
+    """A list inside a transaction. A push does not read it, so other clients' pushes and pops cause no rerun."""
+
+    async def push(self, *values: Value, front: bool = False) -> None:
+        """Add `values` at the back, or one after the other at the `front`."""
+        if values:
+            self._transaction._record_push(push_verb(front), self._name, encode_values(self._codec, values))
+
+
+class TransactionStream[Value = Any](_TransactionQueue):
+    """A stream inside a transaction. Other clients' changes of it cause no rerun."""
+
+    async def add(self, value: Value, *, max_size: int | None = None) -> None:
+        """Append `value`, as `Stream.add` does. The entry gets its id when the transaction commits."""
+        self._transaction._record_push("XADD", self._name, encode_entry(self._codec, value, max_size))
 
 
 def _watched(write: Callable[..., Any]) -> Any:
     @wraps(write)
-    def call(self: TransactionBucket, /, *arguments: Any, **options: Any) -> Any:
+    def call(self: TransactionBucket | _TransactionQueue, /, *arguments: Any, **options: Any) -> Any:
         coroutine = write(self, *arguments, **options)
         self._transaction._writes_called.append(coroutine)
         return coroutine
@@ -283,6 +346,14 @@ class _WatchedBucket(TransactionBucket):
     add = _watched(TransactionBucket.add)
     update = _watched(TransactionBucket.update)
     delete = _watched(TransactionBucket.delete)
+
+
+class _WatchedList(TransactionList):
+    push = _watched(TransactionList.push)
+
+
+class _WatchedStream(TransactionStream):
+    add = _watched(TransactionStream.add)
 
 
 def _encode_ttl(ttl: Seconds | commands.Expiry | None) -> bytes:
@@ -306,7 +377,7 @@ async def run_transaction[T](calls: Calls, function: Function[T], timeout_ms: fl
             raise
         except Exception:
             # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.
-            transaction._clauses_by_key.clear()
+            transaction._discard_writes()
             snapshot = await transaction._commit()
             if snapshot is None:
                 raise
@@ -315,7 +386,7 @@ async def run_transaction[T](calls: Calls, function: Function[T], timeout_ms: fl
             if snapshot is None:
                 transaction._has_committed = True
                 return result
-        pause_ms = time.pause_ms(monotonic() * 1000, bool(transaction._clauses_by_key))
+        pause_ms = time.pause_ms(monotonic() * 1000, bool(transaction._written_keys()))
         if pause_ms:
             snapshot = None
             await calls.sleep(pause_ms / 1000)

@@ -24,6 +24,7 @@ from quorate.client.options import SEEDS_DEFAULT, TIMEOUT_DEFAULT_MS, connection
 from quorate.client.running_transaction import RUNNING_TRANSACTION
 from quorate.client.synchronous_collections import Counter, Map, Set, SortedSet
 from quorate.client.synchronous_locks import Lock
+from quorate.client.synchronous_queues import List, Stream, TransactionList, TransactionStream
 from quorate.client.typed import codec_of
 from quorate.client.values import Codec, Got, got_of_reply, not_met
 from quorate.client.wire import commands
@@ -73,6 +74,12 @@ class TransactionBucket[Written = Any, Read = Any](Blocking[transactions.Transac
     add = blocking(transactions.TransactionBucket[Written, Read].add)
     update = blocking(transactions.TransactionBucket[Written, Read].update)
     delete = blocking(transactions.TransactionBucket.delete)
+
+    def list(self, key: Key) -> TransactionList[Written]:
+        return TransactionList(self._inner.list(key))
+
+    def stream(self, key: Key) -> TransactionStream[Written]:
+        return TransactionStream(self._inner.stream(key))
 
 
 class Transaction(Blocking[transactions.Transaction]):
@@ -283,6 +290,12 @@ class Bucket[Written = Any, Read = Any](Blocking[aio.Bucket]):
 
     def set(self, key: Key, *mistaken: object, **options: object) -> Set:
         return Set(self._inner.set(key, *mistaken, **options))
+
+    def stream(self, key: Key) -> Stream[Written]:
+        return Stream(self._inner.stream(key))
+
+    def list(self, key: Key) -> List[Written]:
+        return List(self._inner.list(key))
 
 
 type TypedBucket[Written = Any] = Bucket[Written, Written | None]

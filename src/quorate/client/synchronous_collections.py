@@ -17,7 +17,7 @@ from quorate.client.wire.commands import Key
 _ABSENT: Final = object()
 
 
-class _ComparedByIdentity:
+class ComparedByIdentity:
     def __eq__(self, other: object) -> bool:
         aio.refuse_comparison_with_contents(other)
         return NotImplemented
@@ -25,7 +25,7 @@ class _ComparedByIdentity:
     __hash__ = object.__hash__
 
 
-class Counter(Blocking[aio.Counter], _ComparedByIdentity):
+class Counter(Blocking[aio.Counter], ComparedByIdentity):
     get = blocking(aio.Counter.get)
     increment = blocking(aio.Counter.increment)
 
@@ -33,7 +33,7 @@ class Counter(Blocking[aio.Counter], _ComparedByIdentity):
         return bool(self._inner)
 
 
-class Map(Blocking[aio.Map], _ComparedByIdentity):
+class Map(Blocking[aio.Map], ComparedByIdentity):
     get = blocking(aio.Map.get)
     put = blocking(aio.Map.put)
     update = blocking(aio.Map.update)
@@ -62,7 +62,7 @@ class Map(Blocking[aio.Map], _ComparedByIdentity):
         return iter(self.keys())
 
 
-class Set(Blocking[aio.Set], _ComparedByIdentity):
+class Set(Blocking[aio.Set], ComparedByIdentity):
     add = blocking(aio.Set.add)
     remove = blocking(aio.Set.remove)
     contains = blocking(aio.Set.contains)
@@ -75,7 +75,7 @@ class Set(Blocking[aio.Set], _ComparedByIdentity):
         return iter(self.all())
 
 
-class SortedSet(Blocking[aio.SortedSet], _ComparedByIdentity):
+class SortedSet(Blocking[aio.SortedSet], ComparedByIdentity):
     get = blocking(aio.SortedSet.get)
     put = blocking(aio.SortedSet.put)
     update = blocking(aio.SortedSet.update)

@@ -25,7 +25,13 @@ JSON_TYPE: Final = "application/json"
 _COLLECTION_TYPE_PATTERN: Final = re.compile(
     rb"application/vnd\.quorate\.(hash|list|set|sorted-set|stream|hyperloglog)\+json"
 )
-_METHOD_BY_COLLECTION_TYPE: Final = {"hash": "map", "set": "set", "sorted-set": "sorted_set"}
+_METHOD_BY_COLLECTION_TYPE: Final = {
+    "hash": "map",
+    "list": "list",
+    "set": "set",
+    "sorted-set": "sorted_set",
+    "stream": "stream",
+}
 _NOT_DECODED: Final = object()
 _encode_json: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
@@ -54,6 +60,11 @@ class Merging:
 
     def decode(self, data: bytes, content_type: str) -> Any:
         return decode_value(data, content_type, self.codec)
+
+
+def without_merge(codec: Codec | None) -> Codec | None:
+    """Return the codec for the parts of a collection, which never have siblings."""
+    return codec.codec if isinstance(codec, Merging) else codec
 
 
 def encode_value(value: Any, content_type: str | None, codec: Codec | None) -> tuple[bytes, str]:

@@ -29,13 +29,14 @@ class ThreadProxy:
         method = getattr(self.target, name)
         if not callable(method):
             return method
-        if name in ("bucket", "index", "lock"):
+        if name in ("bucket", "index", "lock", "list", "stream", "group"):
             return lambda *arguments, **named: ThreadProxy(method(*arguments, **named))
         if name == "keys":
             return lambda *arguments, **named: iterate_on_thread(method(*arguments, **named))
 
         async def call(*arguments: Any, **named: Any) -> Any:
-            return await asyncio.to_thread(method, *arguments, **named)
+            targets = [one.target if isinstance(one, ThreadProxy) else one for one in arguments]
+            return await asyncio.to_thread(method, *targets, **named)
 
         return call
 

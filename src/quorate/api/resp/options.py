@@ -22,6 +22,8 @@ TimeLimit = tuple[int, int, int | None]
 """A parsed TIMEOUT: the limit in milliseconds, the client's clock when it sent the command, and for a retry the time
 since the first attempt (otherwise None)."""
 _TRANSACT_CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"IMPLIED": 5, b"DEL": 2}
+TRANSACT_PUSHES: Final = (b"LPUSH", b"RPUSH", b"XADD")
+"""The clauses of KV.TRANSACT that run a Redis command. The number of further arguments follows their key."""
 QUEUE_TIMEOUT_MESSAGE: Final = "not done: timed out behind earlier commands for the same key on this connection"
 LATE_REPLY: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
 NOT_GIVEN: Final = -1
@@ -146,10 +148,16 @@ def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[by
     at = 1
     while at < len(arguments):
         verb = arguments[at].upper()
-        end = at + _TRANSACT_CLAUSE_LENGTHS.get(verb, len(arguments))
+        start, end = at + 2, at + _TRANSACT_CLAUSE_LENGTHS.get(verb, len(arguments))
+        if verb in TRANSACT_PUSHES and start < len(arguments):
+            end = start + 1 + parse_integer(arguments[start], "the number of arguments", 1, INTEGER_MAX)
+            start += 1
         if end > len(arguments):
-            raise CallerError("expected one of these clauses: IF key context, PUT key value content-type ttl, DEL key")
-        found.append((verb, arguments[at + 1], arguments[at + 2 : end]))
+            raise CallerError(
+                "expected one of these clauses: IF key context, PUT key value content-type ttl, DEL key, "
+                "LPUSH|RPUSH|XADD key count argument …"
+            )
+        found.append((verb, arguments[at + 1], arguments[start:end]))
         at = end
     return found
 

@@ -38,6 +38,10 @@ class Calls(Protocol):
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
         """Run a batch of commands concurrently. Return each one's reply, or the error that `execute` would raise."""
 
+    def execute_exclusively(self, command: Command, bucket: bytes, wait_ms: float) -> Awaitable[Reply]:
+        """Like `execute`, on a connection that carries no other command (`exclusive`). The node may wait for `wait_ms`
+        beyond the client's time limit."""
+
     def with_own_connections(self) -> Calls:
         """Return a new `Calls` with its own connections and latency estimates, for long polls. The caller closes it."""
 

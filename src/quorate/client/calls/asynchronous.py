@@ -27,6 +27,7 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_DEFAULT_MS,
     TLS_PATIENCE_MS,
 )
+from quorate.client.calls.exclusive_streams import ExclusiveStreams
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.liveness import LivenessChecks
 from quorate.client.connections.opening import open_connection
@@ -64,7 +65,8 @@ class Session:
         self._password = password
         self._tls = tls
         self._retry_budget = RetryBudget()
-        self._liveness = LivenessChecks(self.traffic, self._new_handshake)
+        self._liveness = LivenessChecks(self.traffic, self.handshake)
+        self.exclusive = ExclusiveStreams(self._retry_budget, self.handshake)
         self._housekeeping_wake_up = asyncio.Event()
         self._schedule = HousekeepingSchedule(now_ms())
         self._housekeeper: asyncio.Task[None] | None = None
@@ -74,7 +76,7 @@ class Session:
         The slot's next write goes to the same node, so that it cannot overtake the cancelled one.
         """
 
-    def _new_handshake(self) -> Handshake:
+    def handshake(self) -> Handshake:
         return Handshake(self._password, self.router.cluster_id, self._tls)
 
     def wake_housekeeping(self) -> None:
@@ -95,6 +97,7 @@ class Session:
         for connection in list(self.traffic.connections):
             connection.abort(FailureKind.LOST, CLOSED)
         self._liveness.close()
+        self.exclusive.close()
         self.traffic.queue.close()
         self.traffic.window.close()
         self.traffic.forget()
@@ -301,7 +304,7 @@ class Session:
         if node.opening is None:
             if self._tls is not None or self.router.ring is None:
                 timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)
-            handshake = self._new_handshake()
+            handshake = self.handshake()
             if handshake.first_login:
                 timeout_ms += LOGIN_PATIENCE_MS
             node.opening = asyncio.ensure_future(open_connection(node, self.traffic, handshake, timeout_ms))
@@ -519,6 +522,17 @@ class AsyncCalls:
         if command.safety is not Safety.READ:
             refuse_write_in_transaction()
         return session.execute(command, bucket, total_ms)
+
+    def execute_exclusively(self, command: Command, bucket: bytes, wait_ms: float) -> Awaitable[Reply]:
+        session = self._session_of_running_loop()
+        if session.closed:
+            raise CallerError("the client is closed; connect again")
+        if ISOLATION.holders:
+            ISOLATION.check(session.router.ring)
+        if command.safety is not Safety.READ:
+            refuse_write_in_transaction()
+        command.is_limit_default = self._given_timeout_ms is None
+        return session.exclusive.run(session, command, bucket, self.timeout_ms, wait_ms)
 
     def level(self) -> int:
         return self._session.router.level

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, REQUEST_TIMEOUT_DEFAULT_MS, TLS_PATIENCE_MS
+from quorate.client.calls.exclusive import ExclusiveSockets
 from quorate.client.calls.pipelines import Call, run_round
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
@@ -55,6 +56,7 @@ class Session:
         self.router = router
         self.budget = RetryBudget()
         self.window = ByteWindow()
+        self.exclusive = ExclusiveSockets(self.budget, SyncCalls.sleep)
         self.closed = False
         self._seeds = seeds
         self._password = password
@@ -218,12 +220,14 @@ class Session:
     def close(self) -> None:
         self.closed = True
         self.window.close()
+        self.exclusive.close()
         self._housekeeping_wake_up.put(None)
         for node in self.router.all_nodes():
             node.close()
 
     def close_inherited(self) -> None:
         """Close the sockets that this forked child has inherited, without disturbing the parent's connections."""
+        self.exclusive.close_inherited()
         for node in self.router.all_nodes():
             node.close_inherited()
 
@@ -278,11 +282,25 @@ class SyncCalls:
         other._session.router = self._session.router.unconnected_copy()
         return other
 
-    async def sleep(self, seconds: float) -> None:
+    @staticmethod
+    async def sleep(seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
     async def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
         return self.run(command, bucket, timeout_ms)
+
+    async def execute_exclusively(self, command: Command, bucket: bytes, wait_ms: float) -> Reply:
+        if not wait_ms:  # Each of the usual connections carries one call too.
+            return self.run(command, bucket, None)
+        session = self._own_session()
+        if session.closed:
+            raise CallerError("the client is closed; connect again")
+        if ISOLATION.holders:
+            ISOLATION.check(session.router.ring)
+        if command.safety is not Safety.READ:
+            refuse_write_in_transaction()
+        command.is_limit_default = self._given_timeout_ms is None
+        return await session.exclusive.run(session, command, bucket, self.timeout_ms, wait_ms)
 
     def run(self, command: Command, bucket: bytes, timeout_ms: float | None, place: Place | None = None) -> Reply:
         """Run `command` with retries, and return its reply. This is `execute` without the coroutine. `place` is set

@@ -54,6 +54,10 @@ class TracedCalls:
         with self._start_span([command], bucket):
             return await self._calls.execute(command, bucket, timeout_ms)
 
+    async def execute_exclusively(self, command: Command, bucket: bytes, wait_ms: float) -> Reply:
+        with self._start_span([command], bucket):
+            return await self._calls.execute_exclusively(command, bucket, wait_ms)
+
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
         with self._start_span(batch, bucket) as span:
             outcomes: list[Reply] = await self._calls.execute_many(batch, bucket, timeout_ms)
@@ -73,7 +77,7 @@ class TracedCalls:
             attributes["db.operation.batch.size"] = len(commands)
         if self._with_keys and commands[0].slot != NO_SLOT and verb != "KV.TRANSACT":
             attributes["quorate.keys"] = [
-                split_name(_argument_at(one, 1))[1].decode("utf-8", "replace") for one in commands
+                split_name(_key_argument(one))[1].decode("utf-8", "replace") for one in commands
             ]
         span = self._tracer.start_span(f"{verb} {name}".strip(), kind=trace.SpanKind.CLIENT, attributes=attributes)
         try:
@@ -93,6 +97,12 @@ def _mark_failed(span: trace.Span, error: Exception, command: Command) -> None:
         span.set_attribute("db.response.status_code", command.error_code)
     span.set_attribute("error.type", type(error).__name__)
     span.set_status(trace.StatusCode.ERROR)
+
+
+def _key_argument(command: Command) -> bytes:
+    if command.verb in ("XREAD", "XREADGROUP"):  # These end with the key and an id.
+        return _argument_at(command, int(command.head[1 : command.head.index(b"\r\n")]) - 2)
+    return _argument_at(command, 2 if command.verb == "XGROUP" else 1)
 
 
 def _argument_at(command: Command, number: int) -> bytes:

@@ -32,7 +32,8 @@ class Safety(Enum):
     READ = 0
     """The command changes nothing, so it can always be retried."""
     REPLAYABLE = 1
-    """The write has an operation id, by which the nodes recognise a retry, so it can always be retried."""
+    """The write has an id, by which the nodes recognise a retry, so it can always be retried. That is its operation id,
+    or the id of the stream's entry or group that it names."""
     ONCE = 2
     """A repeat could do harm, so the command is retried only if it was certainly not done."""
     REPEATABLE = 3
@@ -321,6 +322,8 @@ FULL: Final = "ERR max number of clients reached"
 _FAILURE_KINDS_BY_PREFIX: Final = {
     "ERR": FailureKind.REFUSED,
     "SIBLINGS": FailureKind.REFUSED,
+    "BUSYGROUP": FailureKind.REFUSED,
+    "NOGROUP": FailureKind.REFUSED,
     "WRONGTYPE": FailureKind.WRONG_TYPE,
     "OOM": FailureKind.BUCKET_FULL,
     "UNAVAILABLE": FailureKind.UNAVAILABLE,

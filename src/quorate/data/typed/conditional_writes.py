@@ -3,8 +3,8 @@
 It serves HTTP transactions and KV.TRANSACT, with which the Python clients commit.
 """
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,7 +12,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_same_key
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data.keys import Key, condition_for, require_no_conflicts
-from quorate.data.session import Session
+from quorate.data.session import Operation, Session
 from quorate.data.slices import run_in_steps
 from quorate.data.transactions.runner import atomically
 from quorate.data.ttls import BUCKET, with_expiry
@@ -24,6 +24,8 @@ from quorate.metadata.table_names import refuse_reply_key
 from quorate.values.elements.changes import ASSIGN, IF_PRESENT, IF_UNCHANGED, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import DataWrite, PutRequest
+
+_PUSHES_PER_STEP: Final = 32
 
 
 class Condition(NamedTuple):
@@ -37,13 +39,20 @@ class Condition(NamedTuple):
         return cls(key, condition_for(context), context)
 
 
-async def write_if(session: Session, conditions: Sequence[Condition], writes: Sequence[PutRequest]) -> list[int]:
-    """Apply all writes in order if all conditions hold. Returns the indexes of the conditions that failed.
+type Push[S: Session] = tuple[Key, Callable[[S], Operation[object]]]
+"""A list or stream, and the operation that adds to it."""
+
+
+async def write_if[S: Session](
+    session: S, conditions: Sequence[Condition], writes: Sequence[PutRequest], pushes: Sequence[Push[S]] = ()
+) -> list[int]:
+    """Apply all writes in order, and then all pushes, if all conditions hold. Returns the indexes of the conditions
+    that failed.
 
     If a condition has a key's context, a put that names no TTL keeps the key's.
     """
     # Sort the keys, so that transactions on the same keys have equal lists, and can share a commit group.
-    keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes]})
+    keys = sorted({*[one.key for one in conditions], *[(one.bucket, one.key) for one in writes], *dict(pushes)})
     if len(keys) > ISOLATED_KEYS_MAX:
         raise CallerError(
             f"a transaction can use at most {ISOLATED_KEYS_MAX} keys, but this one has {len(keys)}; split it"
@@ -59,11 +68,15 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
     ]
     with_context = {one.key for one in conditions if one.kind == IF_UNCHANGED}
 
-    async def body(inside: Session) -> list[int]:
+    async def body(inside: S) -> list[int]:
         unmet = [at for at, condition in enumerate(conditions) if not await _is_condition_met(inside, condition)]
         for write, put in () if unmet else zip(writes, puts, strict=True):
             keeps_ttl = (write.bucket, write.key) in with_context and write.ttl_ms == BUCKET and not write.delete
             await inside.put(await _with_ttl_of_key(inside, put) if keeps_ttl else put)
+        for count, (_, push) in enumerate(() if unmet else pushes, 1):
+            await push(inside)
+            if not count % _PUSHES_PER_STEP:
+                await inside.pause()
         return unmet
 
     return await atomically(session, keys, body) if keys else []

@@ -35,7 +35,12 @@ def test_only_one_of_two_transactions_with_write_skew_commits() -> None:
 
 
 @pytest.mark.parametrize(
-    "clause", [("IF", "carts:a"), ("GET", "carts:a"), ("PUT", "carts:a", "", "", -2), ("DEL",), ("DEL", "always:k")]
+    "clause",
+    [
+        *[("IF", "carts:a"), ("GET", "carts:a"), ("PUT", "carts:a", "", "", -2), ("DEL",), ("DEL", "always:k")],
+        *[("RPUSH", "carts:q", *rest) for rest in [(), (0,), (-3, "a"), (2, "a"), ("many", "a")]],
+        *[("LPUSH", "always:q", 1, "a"), ("XADD", "carts:s", 1, "*"), ("XADD", "carts:s", 3, "0-0", "f", "v")],
+    ],
 )
 def test_a_transaction_with_an_invalid_clause_writes_nothing(clause: tuple[str | int, ...]) -> None:
     session = new_session()
@@ -45,7 +50,13 @@ def test_a_transaction_with_an_invalid_clause_writes_nothing(clause: tuple[str |
 
 @pytest.mark.parametrize(
     ("clause", "allowed"),
-    [(("IF", "catalog:k", ""), True), (("IF", "payroll:k", ""), False), (("DEL", "catalog:k"), False)],
+    [
+        (("IF", "catalog:k", ""), True),
+        (("IF", "payroll:k", ""), False),
+        (("DEL", "catalog:k"), False),
+        (("RPUSH", "carts:q", 2, "DEL", "catalog:k"), True),
+        (("RPUSH", "carts:q", 1, "a", "RPUSH", "catalog:q", 1, "a"), False),
+    ],
 )
 def test_conditions_need_the_right_to_read_and_writes_the_right_to_write(clause: tuple[str], allowed: bool) -> None:
     session = new_session(password="sesame")

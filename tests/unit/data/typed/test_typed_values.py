@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTER_COUNT, registers_of
 from quorate.base.steps import finished
-from quorate.client.asynchronous_collections import _decode_field, _encode_field_value
+from quorate.client.asynchronous_collections import decode_field, encode_field_value
 from quorate.data.typed.typed_values import as_typed_put, siblings_of
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
@@ -118,30 +118,30 @@ json_values = st.recursive(
 @examples(30)
 @given(json_values | st.sampled_from(["3", "-", "007", "null", "NaN", "-Infinity", '"', " 1", "[", "1e5", "1" * 5_000]))
 def test_map_values_round_trip_unchanged(value: Any) -> None:
-    data = _encode_field_value(None, value)
-    assert _decode_field(None, data) == value
-    assert type(_decode_field(None, data)) is type(value)
+    data = encode_field_value(None, value)
+    assert decode_field(None, data) == value
+    assert type(decode_field(None, data)) is type(value)
 
 
 def test_a_field_that_spells_a_number_is_written_back_unchanged() -> None:
     texts = ["1.10", "1e5", "-0", " 1", "true ", "12e999", "12345678901234567.89"]
     numbers = ["7", "1.0", "1e-05", "0.00001", "20.29000000000000004"]
     for text, value in zip(texts + numbers, [*texts, *map(float, numbers)], strict=True):
-        assert _decode_field(None, text.encode()) == value
-        assert _encode_field_value(None, _decode_field(None, text.encode())) == text.encode()
-    assert _decode_field(None, b'"1.10"') == "1.10"
+        assert decode_field(None, text.encode()) == value
+        assert encode_field_value(None, decode_field(None, text.encode())) == text.encode()
+    assert decode_field(None, b'"1.10"') == "1.10"
 
 
 def test_a_map_stores_text_and_numbers_as_redis_clients_expect_them() -> None:
-    assert [_encode_field_value(None, value) for value in ("red", 3, 0.5, {"a": 1})] == [
+    assert [encode_field_value(None, value) for value in ("red", 3, 0.5, {"a": 1})] == [
         b"red",
         b"3",
         b"0.5",
         b'{"a":1}',
     ]
-    assert _encode_field_value(None, "3") == b'"3"'
+    assert encode_field_value(None, "3") == b'"3"'
     with pytest.raises(CallerError, match="pass a codec"):
-        _encode_field_value(None, b"red")
+        encode_field_value(None, b"red")
 
 
 def test_the_json_of_a_hash_is_readable() -> None:
