@@ -15,5 +15,7 @@ def check() -> None:
     if running not in versions:
         raise SystemExit(
             f"Quorate needs Python {versions[-1]}, and this is Python {running}. "
-            f"Use a supported version: python{versions[-1]} -m pip install ."
+            f"Use a supported version: python{versions[-1]} -m pip install .\n"
+            "For the clients and the pytest plugin alone, which also run on newer versions: "
+            "pip install ./packages/client"
         )

@@ -1,4 +1,4 @@
-"""Builds quorate-client from the repository's sources: the clients, and every module that they import.
+"""Builds quorate-client from the repository's sources: the clients, the pytest plugin, and all that they import.
 
 The imports are followed at build time, because a list of files would go out of date.
 """
@@ -37,7 +37,7 @@ def imported_files(file: Path) -> Iterator[Path]:
 
 def client_files() -> set[Path]:
     found = {PACKAGE / "py.typed", PACKAGE / "compiled_modules.txt"}
-    unvisited = list((PACKAGE / "client").rglob("*.py"))
+    unvisited = [*(PACKAGE / "client").rglob("*.py"), *(SOURCES / "pytest_quorate").glob("*.py")]
     while unvisited:
         file = unvisited.pop()
         if file not in found:

@@ -1,7 +1,8 @@
 """`quorate.local()`: a real cluster on this machine, for tests, scripts and notebooks.
 
 A child process supervises the nodes (`cli/nodes/attached_cluster.py`), and this module sends it orders. So the caller
-needs no event loop or signal handler, and does not import the server.
+needs no event loop or signal handler, and does not import the server. Where only the client is installed, the child is
+the `quorate` command on the PATH, which may run on another Python.
 """
 
 from __future__ import annotations
@@ -9,7 +10,10 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
+import re
 import secrets
+import shutil
+import signal
 import socket
 import subprocess
 import tempfile
@@ -24,7 +28,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from quorate._process import python_command
+from quorate import __version__
+from quorate._process import quorate_command
 from quorate.base.errors import CallerError, QuorateError, StartupError, Unavailable
 from quorate.client import asynchronous, synchronous
 from quorate.client.isolation import ISOLATION
@@ -35,6 +40,7 @@ from quorate.metadata.users import SALT_BYTES, UserChange, hash_generated_passwo
 TIMEOUT_MS: Final = 5_000
 """The time limit of the clients' calls. It is longer than usual, because tests often run on busy machines."""
 _STOP_TIMEOUT_S: Final = 40
+_INSTALL_ADVICE: Final = "run `QUORATE_COMPILE=0 uv tool install --force --python 3.14 .` in Quorate's repository"
 _LOG_BYTES_MAX: Final = 1024 * 1024
 _LOG_LINES_IN_ERRORS: Final = 10
 
@@ -63,17 +69,55 @@ def _bucket_list(buckets: Iterable[str]) -> list[str]:
     return [buckets] if isinstance(buckets, str) else list(buckets)
 
 
+def _find_server() -> tuple[list[str], dict[str, str]]:
+    """Return the `quorate` command of this version, and its environment. Raises `StartupError`."""
+    # Settings for another cluster, such as its password, must not reach these nodes.
+    environment = {k: v for k, v in os.environ.items() if not k.startswith("QUORATE_") or k == "QUORATE_PURE"}
+    if find_spec("quorate.cli") is not None:
+        return quorate_command(), environment
+    path = shutil.which("quorate")
+    if path is None:
+        raise StartupError(
+            "a local cluster needs the server, and only quorate-client is installed here. Put the command `quorate` of "
+            f"version {__version__} on the PATH: {_INSTALL_ADVICE}"
+        )
+    for name in ("PYTHONHOME", "PYTHONPATH"):  # They would make the server's Python load this one's packages.
+        environment.pop(name, None)
+    if (version := _version_of(path, environment)) != __version__:
+        raise StartupError(
+            f"a local cluster needs Quorate {__version__}, the version of this client, but {path} is {version}. To "
+            f"install it, {_INSTALL_ADVICE}"
+        )
+    return [path], environment
+
+
+def _version_of(path: str, environment: dict[str, str]) -> str:
+    try:
+        done = subprocess.run(
+            [path, "--version"],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            env=environment,
+            timeout=ORDER_TIMEOUT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        problem = str(error)
+    else:
+        if found := re.search(r"^quorate (\S+)", done.stdout, re.MULTILINE):
+            return found[1]
+        problem = repr((done.stderr or done.stdout).strip()[-200:])
+    raise StartupError(f"{path} does not report a version of Quorate: {problem}. To install it, {_INSTALL_ADVICE}")
+
+
 class _Cluster:
     """The supervisor's process, and what the synchronous and the asyncio cluster have in common."""
 
     def __init__(self, nodes: int | None, as_redis: bool, data: Folder | None) -> None:
-        if find_spec("quorate.cli") is None:
-            raise StartupError(
-                "a local cluster needs the server, and only quorate-client is installed. Install the package quorate: "
-                "run `pip install .` in Quorate's repository"
-            )
         if nodes is not None and type(nodes) is not int:
             raise CallerError(f"nodes must be a whole number; got {nodes!r}")
+        command, environment = _find_server()
         self.nodes: dict[str, Node] = {}
         """The nodes by name: n1, n2, …"""
         self.closed = False
@@ -89,17 +133,17 @@ class _Cluster:
         self._log = tempfile.TemporaryFile()  # noqa: SIM115 - `_stop` closes it
         self._supervisor_socket, theirs = socket.socketpair()
         self._supervisor_socket.settimeout(2 * ORDER_TIMEOUT_S)
-        # Settings for another cluster, such as its password, must not reach these nodes.
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("QUORATE_") or k == "QUORATE_PURE"}
         with theirs:
             self._process = subprocess.Popen(
-                python_command("quorate.cli.nodes.attached_cluster", msgspec.json.encode(first).decode()),
+                [*command, "supervise", msgspec.json.encode(first).decode()],
                 stdin=theirs.fileno(),
                 stdout=self._log,
                 stderr=self._log,
                 env=environment,
                 start_new_session=True,  # Interrupting a notebook's cell or a debugger must not stop the nodes.
             )
+        self._supervisor_pid = self._process.pid
+        """Another process than `_process`, if the command is a wrapper script."""
         atexit.register(self._stop)
 
     def __repr__(self) -> str:
@@ -169,6 +213,7 @@ class _Cluster:
         reply = self._receive_reply()
         self.nodes = {name: Node(name, one.client, f"http://{one.http}") for name, one in reply.nodes.items()}
         self._password = reply.password or None
+        self._supervisor_pid = reply.supervisor
         ISOLATION.local_addresses.update(node.address for node in self.nodes.values())
 
     def _send_to_supervisor(self, do: Any, names: tuple[str, ...] = ()) -> None:
@@ -221,7 +266,9 @@ class _Cluster:
         self.closed = True
         ISOLATION.local_addresses.difference_update(node.address for node in self.nodes.values())
         atexit.unregister(self._stop)
-        self._process.terminate()
+        if self._process.poll() is None:
+            with suppress(ProcessLookupError):
+                os.kill(self._supervisor_pid, signal.SIGTERM)
         try:
             self._process.wait(_STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
@@ -388,6 +435,7 @@ def local(nodes: int | None = None, *, as_redis: bool = False, data: Folder | No
     A temporary cluster has `durability=os`, so its writes do not wait for the disk.
 
     The cluster runs until `close()`, the end of a `with` block, or the end of this process, even by `kill -9`.
+    With only quorate-client installed, it starts the command `quorate` on the PATH, which must have the same version.
     Raises `CallerError` for invalid arguments, and `StartupError` if a node cannot start.
     """
     return LocalCluster(nodes, as_redis, data)

@@ -5,6 +5,7 @@ The tests build the last commit, not the working tree.
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -39,9 +40,9 @@ with quorate.local(nodes=1) as cluster:
 """
 
 
-def run(*words):
+def run(*words, **variables):
     environment = os.environ | {"QUORATE_COMPILE": "0", "UV_PYTHON_DOWNLOADS": "never", "VIRTUAL_ENV": ".venv"}
-    subprocess.run(words, check=True, env=environment)
+    subprocess.run(words, check=True, env=environment | variables)
 
 
 @pytest.fixture(scope="module")
@@ -87,6 +88,16 @@ def test_the_client_runs_on_a_python_that_is_too_new_for_the_server(repository, 
     run(UV, "venv", "--clear", "--python", "python3.15")
     run(UV, "pip", "install", git_requirement(repository, "quorate-client"))
     run(".venv/bin/python", "-W", "error", "app.py", address)
+
+
+@pytest.mark.needs("python3.15")
+def test_the_pytest_plugin_on_such_a_python_starts_the_command_on_the_path(repository, tmp_path):
+    tools = {"UV_TOOL_DIR": str(tmp_path / "tools"), "UV_TOOL_BIN_DIR": str(tmp_path / "bin")}
+    run(UV, "tool", "install", "--python", sys.executable, git_requirement(repository, "quorate"), **tools)
+    run(UV, "venv", "--clear", "--python", "python3.15")
+    run(UV, "pip", "install", git_requirement(repository, "quorate-client"), "fastapi", "httpx2", "pytest")
+    shutil.copytree(repository / "examples" / "shop", "shop")
+    run(".venv/bin/pytest", "shop", PATH=tools["UV_TOOL_BIN_DIR"])
 
 
 def test_pyinstaller_bundles_the_client_without_options(repository, address):

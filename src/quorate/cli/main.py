@@ -90,6 +90,9 @@ COMMANDS = {name: entry for group in COMMAND_GROUPS.values() for name, entry in 
 Commands without a module come from another package, through the entry point group `quorate.commands`.
 """
 
+_HIDDEN_COMMANDS = {"supervise": ("nodes.attached_cluster", "")}
+"""Commands that only Quorate's own programs run."""
+
 SYNONYMS = {"set": "put", "del": "delete", "rm": "delete", "ls": "keys", "scan": "keys", "info": "status"}
 """The names that other tools use for our commands. If a user types one, our command is suggested."""
 
@@ -99,9 +102,9 @@ class LazyGroup(click.Group):
         return list(COMMANDS)
 
     def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
-        if name not in COMMANDS:
+        if (entry := COMMANDS.get(name) or _HIDDEN_COMMANDS.get(name)) is None:
             return None
-        module = COMMANDS[name][0]
+        module = entry[0]
         if not module:
             return check_repeated_options(_command_of_another_package(name))
         function = f"{name.replace('-', '_')}_command"
@@ -112,7 +115,7 @@ class LazyGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """As in click, but suggest similar commands for a mistyped one."""
-        if args and args[0] not in COMMANDS and not args[0].startswith("-"):
+        if args and args[0] not in COMMANDS | _HIDDEN_COMMANDS and not args[0].startswith("-"):
             word = args[0].lower()
             import difflib  # noqa: PLC0415 - a running node does not need it
 

@@ -98,3 +98,5 @@ class Reply(msgspec.Struct, frozen=True):
     password: str = ""
     error: str = ""
     error_type: str = ""
+    supervisor: int = 0
+    """The id of the supervisor's process."""

@@ -20,6 +20,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Final
 
+import click
 import msgspec
 
 from quorate.base.errors import CallerError, QuorateError, StartupError, Unavailable
@@ -57,14 +58,14 @@ class AttachedCluster(Supervisor):
 
     async def serve(self, channel: socket.socket, first: Order) -> None:
         """Carry out orders until the channel or the parent ends, or a signal arrives."""
-        ended = asyncio.Event()
+        ended, is_wrapped = asyncio.Event(), os.getppid() != first.parent
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, ended.set)
         async with asyncio.TaskGroup() as self._group:
             obeying = self._group.create_task(self._read_orders(channel, first))
             obeying.add_done_callback(lambda _: ended.set())
-            # Also poll the parent's id, because a fork of the parent can keep the channel open after the parent exits.
-            while not ended.is_set() and os.getppid() == first.parent:
+            # Also poll the parent, because a fork of the parent can keep the channel open after the parent exits.
+            while not ended.is_set() and _is_running(first.parent, is_wrapped):
                 with suppress(TimeoutError):
                     await asyncio.wait_for(ended.wait(), _PARENT_CHECK_INTERVAL_S)
             obeying.cancel()
@@ -91,7 +92,7 @@ class AttachedCluster(Supervisor):
         except QuorateError as error:
             return _error_reply(order, error)
         nodes = {name: LocalAddresses(one.client_address, one.http_address) for name, one in self._members.items()}
-        return Reply(order.id, nodes, self._plan.cluster.password)
+        return Reply(order.id, nodes, self._plan.cluster.password, supervisor=os.getpid())
 
     async def _run_order(self, order: Order) -> None:
         names = dict.fromkeys(order.names or self._members)
@@ -221,6 +222,17 @@ class AttachedCluster(Supervisor):
         return all(one.plan is None and one.ring_version == reports[0].ring_version for one in reports)
 
 
+def _is_running(parent: int, is_wrapped: bool) -> bool:
+    """True if the program still runs. If `quorate` is a wrapper script, the program is not this process's parent."""
+    if not is_wrapped:
+        return os.getppid() == parent  # Unlike a signal, this also notices a parent that is a zombie.
+    try:
+        os.kill(parent, 0)
+    except OSError:
+        return False
+    return True
+
+
 async def _http_call[R](address: str, call: AdminCall[R]) -> R:
     assert call.route is not None, "the call has a route"
     return call.read_reply(await _http_get(address, call.route.path))
@@ -309,7 +321,14 @@ def _open_cluster(order: Order, held: ExitStack) -> LocalCluster:
     return plan_cluster(path)
 
 
-def main(first: Order) -> None:
+@click.command("supervise", hidden=True)
+@click.argument("order")
+def supervise_command(order: str) -> None:
+    """Run the nodes of `quorate.local()`, which starts this command."""
+    try:
+        first = msgspec.json.decode(order, type=Order)
+    except msgspec.DecodeError:
+        raise CallerError("this command is for quorate.local(). To run a cluster, use `quorate up`") from None
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Also remove temporary data if the start is interrupted.
     set_private_umask()
     with socket.socket(fileno=os.dup(0)) as channel, ExitStack() as held:
@@ -323,7 +342,3 @@ def main(first: Order) -> None:
             held.callback(erase_nodes, plan)
         prepare_forks()
         asyncio.run(AttachedCluster(plan, is_temporary=not first.data).serve(channel, first))
-
-
-if __name__ == "__main__":
-    main(msgspec.json.decode(sys.argv[1], type=Order))
