@@ -30,6 +30,7 @@ class ReplyCode(StrEnum):
     PLAN_IN_PROGRESS = "plan-in-progress"
     MAY_BE_CUT_OFF = "may-be-cut-off"
     RESTORING = "restoring"
+    NEEDS_CONSENSUS = "needs-consensus"
     NOT_ADMIN = "not-admin"
     NOT_AN_INTEGER = "not-an-integer"
     NOT_A_FLOAT = "not-a-float"

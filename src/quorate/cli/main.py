@@ -35,6 +35,7 @@ COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "delete": ("recovery.keys.delete", "Delete a key, or a selection of keys."),
         "keys": ("data.values", "List the keys of a bucket."),
         "bucket": ("data.bucket", "List, configure, load and delete buckets."),
+        "as-redis": ("data.as_redis", "Convert a running cluster for Redis software."),
         "maxmemory": ("data.maxmemory", "Show or limit the size of all Redis databases together."),
         "index": ("data.indexes", "Create, list and query secondary indexes."),
         "feed": ("data.feeds", "Turn a bucket's change feed on or off."),

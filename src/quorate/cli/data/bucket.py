@@ -224,7 +224,7 @@ def set_command(
                 raise CallerError(ended.abort_reason)
             before, document = document, link.ask_any_member(show_call(name))
             if before.conflicts != "none" and document.conflicts == "none":
-                _wait_for_every_member(link, ended.ring_version)
+                wait_for_every_member(link, ended.ring_version)
     omitted = {
         name: value
         for name, value in _OMITTED_PROPERTY_DEFAULTS.items()
@@ -269,7 +269,7 @@ def _with_duration_in_seconds(text: str) -> str:
     return f"{name}={duration_in_seconds(value)}" if name in PROPERTIES and PROPERTIES[name].kind == "seconds" else text
 
 
-def _wait_for_every_member(link: ClusterLink, version: int) -> None:
+def wait_for_every_member(link: ClusterLink, version: int) -> None:
     """Wait until every member uses ring `version`. A member with an older ring would run MULTI without isolation."""
     ends_at = time.monotonic() + CONFIRMATION_S
     confirmed: set[str] = set()  # In a large, busy cluster, no single poll may have every member's answer.

@@ -308,9 +308,9 @@ def _open_cluster(order: Order, held: ExitStack) -> LocalCluster:
     if known is None:
         plan = _create_cluster(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
         return plan if order.data else _without_syncs(plan)
-    members = known.ring.members
-    if order.nodes not in (None, len(members)) or (order.as_redis and not known.as_redis):
-        has = f"nodes={len(members)}, as_redis={bool(known.as_redis)}"
+    members, is_as_redis = known.ring.members, LocalCluster(path, known, created=False).is_as_redis()
+    if order.nodes not in (None, len(members)) or (order.as_redis and not is_as_redis):
+        has = f"nodes={len(members)}, as_redis={is_as_redis}"
         raise CallerError(f"the cluster in {path} was created with {has}. Pass the same values, or another folder")
     addresses = [address for one in members for address in (one.client_address, one.http_address, one.peer_address)]
     if not _reserve_ports([split_address(address)[1] for address in addresses], held):

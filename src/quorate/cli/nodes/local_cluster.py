@@ -12,6 +12,8 @@ The layout is stored in DIR/cluster.json when the cluster is created. Later opti
 import asyncio
 import os
 import socket
+import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,9 +27,11 @@ from quorate.base.members import Member
 from quorate.base.plain_text import printable, quote_shell_word
 from quorate.cli.common.options import Duration, LocalPath, cluster_password_option, new_cluster_options
 from quorate.cli.nodes.added_nodes import AddedNodes
+from quorate.cli.nodes.converting_supervisor import ConvertingSupervisor
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.dynamo.ring.buckets import Conflicts
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate.metadata.workers import by_host, named_hosts, worker_name
 from quorate.net.address import join_address, split_address
@@ -74,6 +78,19 @@ class LocalCluster(msgspec.Struct, frozen=True):
 
     def data_path(self, member: Member) -> Path:
         return self.path / member.name
+
+    def is_as_redis(self) -> bool:
+        """True if the cluster was created with --as-redis, or its nodes have stored a conversion."""
+        if self.cluster.as_redis:
+            return True
+        newest = max(
+            (self.data_path(one) / "cluster.json" for one in self.cluster.ring.members), key=_read_ring_version
+        )
+        known = read_cluster_file(newest) if _read_ring_version(newest) else None
+        if known is None or not known.decided:
+            return False
+        metadata = decode_ring_value(known.founding())
+        return metadata.redis.as_redis and metadata.buckets.defaults.conflicts == "none"
 
     def specs(self) -> list[NodeSpec]:
         """Return a description of each node's process for the supervisor."""
@@ -144,8 +161,6 @@ def plan_cluster(
                 f"the cluster in {os.path.relpath(path)} was created with {option} {is_now}, which cannot be changed: "
                 f"leave {option} out to resume it, or give another --data for a new cluster"
             )
-    if as_redis and not known.as_redis:
-        raise StartupError(f"the cluster in {path} was created without --as-redis. Leave it out, or use another --data")
     if password is not None and password != known.password:
         known = msgspec.structs.replace(known, password=password)
         write_cluster_file(cluster_path, known)
@@ -244,28 +259,37 @@ def _read_ring_version(cluster_path: Path) -> int:
 )  # fmt: skip
 @cluster_password_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON lines on stdout, for programs.")
-def up_command(data: Path, as_json: bool, **layout: Any) -> int:
+@click.option("--yes", is_flag=True, help="With --as-redis, convert an existing cluster without asking.")
+def up_command(data: Path, as_json: bool, yes: bool, **layout: Any) -> int:
     """Run a whole cluster on this machine until Ctrl-C.
 
-    Run it again with the same --data to resume the same cluster.
+    Run it again with the same --data to resume the same cluster. If you add --as-redis then, it offers to convert the
+    cluster, as `quorate as-redis` does.
     """
     set_private_umask()
     plan = plan_cluster(data, **layout)
     restrict_to_owner(plan.path)
+    converts = bool(layout["as_redis"]) and not plan.is_as_redis()
+    if converts and not yes and (as_json or not sys.stdin.isatty()):
+        raise StartupError(
+            f"the cluster in {plan.path} was created without --as-redis. Add --yes to convert it. For a preview, start "
+            f"it without --as-redis, and run `{program_name()} as-redis`"
+        )
     environment = {name: value for name, value in os.environ.items() if name not in _VARIABLES_NOT_INHERITED}
 
     def serves(children: list[Child]) -> None:
         mark_served(plan.cluster_path)
         if not as_json:
-            _print_cluster_ready(plan, children)
+            _print_cluster_ready(plan, children, converts or plan.is_as_redis())
 
     added = AddedNodes(plan.path, plan.cluster.ring.members, PROCESSES_MAX)
     specs = [*plan.specs(), *added.members()]
-    supervisor = Supervisor(specs, "node", environment, serves, as_events=as_json, controlled=True, new_node=added.add)
+    make = partial(ConvertingSupervisor, password=plan.cluster.password, yes=yes) if converts else Supervisor
+    supervisor = make(specs, "node", environment, serves, as_events=as_json, controlled=True, new_node=added.add)
     return asyncio.run(supervisor.run())
 
 
-def _print_cluster_ready(plan: LocalCluster, children: list[Child]) -> None:
+def _print_cluster_ready(plan: LocalCluster, children: list[Child], is_as_redis: bool) -> None:
     verb = "created" if plan.created else "resumed"
     host_of = {member.name: member.host for member in plan.cluster.ring.members}
     hosts = by_host(children, lambda child: (child.spec.name, host_of.get(child.spec.name, "")))
@@ -274,11 +298,13 @@ def _print_cluster_ready(plan: LocalCluster, children: list[Child]) -> None:
     lines = ["", click.style(f"Cluster {verb}: {count}, data in {printable(str(plan.path))}", bold=True)]
     lines += [f"  {line}" for line in host_lines([(name, [child.listen for child in those]) for name, those in hosts])]
     lines += ["", f"Dashboard: http://{children[0].listen['http']}/ui/"]
-    if plan.cluster.as_redis:
+    if is_as_redis:
         sentinels = ",".join([those[0].listen["client"] for _, those in hosts])
         password = " (they need the password too)" if plan.cluster.password else ""
         lines += ["", "Redis clients switch nodes with these Sentinel settings:"]
         lines += [f"  master name: {SENTINEL_NAME}", f"  sentinels:   {sentinels}{password}"]
+    else:
+        lines += ["", "For Celery, BullMQ and other software that needs one Redis server, restart with --as-redis."]
     suggestions = _example_commands(children[0].listen["client"], bool(plan.cluster.password))
     lines += ["", "Try in another terminal:", *(f"  {line}" for line in suggestions)]
     lines += ["", "Ctrl-C stops the cluster; the same command resumes it.", ""]

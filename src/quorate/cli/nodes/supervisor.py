@@ -140,7 +140,7 @@ class Supervisor:
             while not self._stop_requests and self._has_nodes():
                 await self._changed.wait()
                 self._changed.clear()
-                if not announced and self._are_all_connected():
+                if not announced and self._is_ready():
                     announced = True
                     self._print_event(
                         "ready", nodes={child.spec.name: child.listen["client"] for child in self._running_children()}
@@ -175,6 +175,10 @@ class Supervisor:
 
     def _running_children(self) -> list[Child]:
         return [child for child in self._children.values() if not child.ended.is_set()]
+
+    def _is_ready(self) -> bool:
+        """True if the cluster can be announced."""
+        return self._are_all_connected()
 
     def _are_all_connected(self) -> bool:
         """True if every running node is ready, and connected to all other running nodes."""

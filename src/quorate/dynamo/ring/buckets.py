@@ -599,7 +599,7 @@ def needs_consensus_message(bucket: bytes, feature: str = "conditions need") -> 
     "lists need"."""
     return (
         f"{feature} a conflicts=none bucket. Run `quorate bucket set {quote_operands(bucket)} conflicts=none`, or "
-        "start a new cluster with --as-redis"
+        "`quorate as-redis` to convert the whole cluster for Redis software"
     )
 
 

@@ -6,6 +6,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, counted_reply, execute, refusal_inside
 from quorate.base import limits
 from quorate.base.errors import CallerError
+from quorate.base.reply_codes import ReplyCode
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.run_command import failure_of
@@ -27,7 +28,7 @@ def refusal_for(key: Key) -> bytes:
         "Without MULTI, as with pipeline(transaction=False), the commands run, but are not atomic: other clients can "
         "see a part of them. They then keep their order only on keys with the same {tag}"
     )
-    return replies.error("EXECABORT", f"Transaction discarded because {cause}. {advice}")
+    return replies.error("EXECABORT", f"Transaction discarded because {cause}. {advice}", ReplyCode.NEEDS_CONSENSUS)
 
 
 async def run_overwrites(call: Call, commands: list[list[bytes]]) -> list[bytes]:
