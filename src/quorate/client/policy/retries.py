@@ -27,8 +27,7 @@ The policy:
 
 from __future__ import annotations
 
-from ssl import SSLContext
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorate.base.errors import (
     BucketFull,
@@ -64,6 +63,9 @@ from quorate.client.wire.protocol import (
     Safety,
     failure_of,
 )
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 _BURST_QUORUM_MS: Final = 2_000
 """What a quorum is assumed to need in a burst."""
