@@ -3,18 +3,21 @@
 import pytest
 
 from quorate.base.errors import StorageError
-from quorate.base.feature_level import LEVEL_0_17
+from quorate.base.feature_level import LEVEL_0_17, LEVEL_0_18
 from quorate.cli.inspection.problems import problems_of
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import PROBATION_MS
+from quorate.interface.membership import Join
 from quorate.interface.reports.documents import ClusterDocument
 from quorate.node.common.health.messages import DistanceProbe, HostState, StateNotice
 from quorate.node.common.health.verdict import Sickness
-from tests.support.clusters.membership_cluster import MembershipCluster
+from tests.support.clusters.membership_cluster import MembershipCluster, joining
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.table_cluster import TableCluster, item
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.support.protocols.partial_replies import typed
+
+pytestmark = pytest.mark.extended
 
 READ_ERROR = StorageError("cannot read: EIO")
 WRITE_ERROR = StorageError("cannot write: EDQUOT")
@@ -111,6 +114,38 @@ def test_a_far_host_returns_and_later_takes_its_lead_back(size):
     cluster.world.run(PROBATION_MS)
     write_for(cluster, far, 1_000, "INCR b:n")
     assert leader_of(cluster) == far
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "INCR b:n{}",
+        "HSET b:h{} f v",
+        "DEL b:d{}",
+        "SPOP b:s{}",
+        "MULTI; INCR b:m{0}; GET b:m{0}; EXEC",
+        "EXPIRE b:n{} 99",
+    ],
+)
+def test_a_far_host_coordinates_no_write_of_the_near_hosts(line):
+    cluster = cluster_with("siblings")
+    cluster.delay_ms[3] = FAR_MS
+    write_for(cluster, 1, 10_000)
+    assert max(write_for(cluster, near, 2_500, line) for near in (1, 2)) < 2 * FAR_MS
+    write_for(cluster, 3, 2_500, line)
+
+
+def test_an_idle_cluster_sends_no_more_messages_for_knowing_that_a_host_is_far():
+    counts = {}
+    for level in (LEVEL_0_17, LEVEL_0_18):
+        cluster = cluster_with(level=level)
+        cluster.delay_ms[3] = FAR_MS
+        write_for(cluster, 3, 10_000)
+        cluster.world.run(70_000)
+        cluster.sent.clear()
+        cluster.world.run(60_000)
+        counts[level] = len(cluster.sent)
+    assert sick(cluster) == {3: Sickness.FAR} and counts[LEVEL_0_18] <= counts[LEVEL_0_17], counts
 
 
 def test_every_worker_of_a_far_host_is_demoted():
@@ -271,6 +306,14 @@ def test_a_table_is_created_beside_a_host_that_cannot_write():
     cluster.ask("PutItem", node=2, Item=item(pk="a"))
     assert cluster.items() == [item(pk="a")]
     cluster.ask("DeleteTable")
+
+
+def test_a_host_joins_beside_one_that_cannot_write():
+    cluster = joining()
+    break_writes(cluster, 3)
+    cluster.begin(1, Join("n4"))
+    ring_of = cluster.nodes[1].ring
+    cluster.run_until(lambda: ring_of().transition is None and len(ring_of().members) == 4, limit_ms=30_000)
 
 
 def test_a_host_that_cannot_write_forwards_until_the_ring_changes():

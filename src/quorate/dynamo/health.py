@@ -98,7 +98,8 @@ class HealthMonitor:
             self._peers.on_stall(now_ms)
         self._peers.tick(now_ms)
         self._load.tick()
-        for member in self._peers.detector.due_probes(now_ms):
+        is_demoted = self._ports.number in self._peers.detector.demoted
+        for member in self._peers.detector.due_probes(now_ms, is_demoted):
             if self._ports.transport.connected(member):
                 self._ports.count("probes")
                 probe = _ProbeOperation(self._ports, self._peers, member, self.tick_lag_ms > TIMER_LATE_MS)

@@ -333,8 +333,11 @@ class FailureDetector:
         """How long this node has run without a stall. If a tick is overdue, the node has just stalled, so return 0."""
         return 0.0 if now_ms - self._ticked_at_ms > TICK_INTERVAL_MS + STALL_MS else now_ms - self._stalled_until_ms
 
-    def due_probes(self, now_ms: float) -> list[int]:
-        """Return the suspected, slow, silent, late and distant peers to ping now. Pings to a suspect back off."""
+    def due_probes(self, now_ms: float, is_demoted: bool = False) -> list[int]:
+        """Return the suspected, slow, silent, late and distant peers to ping now. Pings to a suspect back off.
+
+        `is_demoted` is about this node. A demoted node repeats its verdict to all peers, so it exchanges fewer pings.
+        """
         due = []
         unwell = {*self.suspects, *(self.slow.keys() - self.demoted.keys()), *self.silent} & self._health_by_peer.keys()
         for peer, state in self._health_by_peer.items():
@@ -342,8 +345,8 @@ class FailureDetector:
                 unwell.add(peer)
         for peer in sorted(unwell | self.distant.keys() | self.farther.keys()):
             state = self._health_by_peer[peer]
-            # A demoted peer announces its own recovery.
-            calm_interval_ms = PROBE_INTERVAL_MAX_MS if peer in self.demoted else DISTANT_PROBE_INTERVAL_MS
+            is_rare = is_demoted or peer in self.demoted
+            calm_interval_ms = PROBE_INTERVAL_MAX_MS if is_rare else DISTANT_PROBE_INTERVAL_MS
             interval_ms = state.probe_interval_ms if peer in unwell else calm_interval_ms
             if now_ms - state.probed_at_ms >= interval_ms:
                 state.probed_at_ms = now_ms

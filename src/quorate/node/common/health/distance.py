@@ -64,7 +64,7 @@ class Distance(Component):
         """The round trip to a majority, in the last comparison that found this host far."""
         self._contrary_results = 0
         self._work_done: object = None
-        self._compared_ms = -inf
+        self._measured_ms = -inf
         self._watches = 0
         node.ports.tasks.add("host-distance", self._check, WATCH_INTERVAL_MS)
         serve_questions(node.peers, DistanceProbe, self._answer_probe)
@@ -78,7 +78,7 @@ class Distance(Component):
             return WATCH_INTERVAL_MS
         own = await self._time_majority()
         is_far = await self._compare(own)
-        self._compared_ms = self._ports.clock.monotonic_ms()
+        self._measured_ms = self._ports.clock.monotonic_ms()
         if is_far:
             self.round_trip_ms = own.elapsed_ms
         self._contrary_results = 0 if is_far == self.is_far else self._contrary_results + 1
@@ -95,14 +95,17 @@ class Distance(Component):
         is_idle = work_done == self._work_done
         self._work_done = work_done
         if self.is_far:
-            return not is_idle or self._ports.clock.monotonic_ms() >= self._compared_ms + IDLE_INTERVAL_MS
+            return not is_idle or await self._has_come_nearer()
         if is_idle or self._view.level < LEVEL_0_18:
             return False
-        members = self._other_hosts()
-        if len(members) < self._majority():
+        return len(self._other_hosts()) >= self._majority() and (await self._time_next_host()).idle_ms >= FAR_MS
+
+    async def _has_come_nearer(self) -> bool:
+        now_ms = self._ports.clock.monotonic_ms()
+        if now_ms < self._measured_ms + IDLE_INTERVAL_MS:
             return False
-        self._watches += 1
-        return (await self._time_pings([members[self._watches % len(members)]], 1)).idle_ms >= FAR_MS
+        self._measured_ms = now_ms
+        return (await self._time_next_host()).elapsed_ms * RECOVERY_FACTOR < self.round_trip_ms
 
     async def _compare(self, own: _RoundTrip) -> bool:
         """Return True if this comparison finds the host far. The doubt that load causes favours the present result."""
@@ -133,6 +136,11 @@ class Distance(Component):
             if view.is_near(member) and self._peers.connected(member) and hosts[member] != hosts.get(self._ports.number)
         }
         return list(member_by_host.values())
+
+    async def _time_next_host(self) -> _RoundTrip:
+        members = self._other_hosts()
+        self._watches += 1
+        return await self._time_pings([members[self._watches % len(members)]] if members else [], 1)
 
     async def _time_majority(self) -> _RoundTrip:
         return await self._time_pings(self._other_hosts(), self._majority() - 1)

@@ -19,6 +19,8 @@ from quorate.node.common.health.messages import HostState, StateNotice
 log = logging.getLogger("quorate.peer")
 
 NOTICE_INTERVAL_MS: Final = 1_000.0
+DEMOTED_INTERVAL_MS: Final = 2 * NOTICE_INTERVAL_MS
+"""A far host may stay demoted for good, so its notices are rarer."""
 NOTICE_LIFETIME_MS: Final = 5 * NOTICE_INTERVAL_MS
 
 
@@ -64,7 +66,7 @@ class Withdrawals(Component):
         self._send_notices()
         for member in [self._ports.number, *self._linked]:
             self._apply(member)
-        self._task.wake(NOTICE_INTERVAL_MS)
+        self._task.hurry(NOTICE_INTERVAL_MS)
 
     def on_connected(self, member: int) -> None:
         self._linked[member] = True
@@ -130,4 +132,4 @@ class Withdrawals(Component):
             self._send_notices()
         elif not self._notices:
             return None
-        return NOTICE_INTERVAL_MS
+        return DEMOTED_INTERVAL_MS if self.own_state is HostState.DEMOTED else NOTICE_INTERVAL_MS
