@@ -225,6 +225,7 @@ sim: compile
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 6 --workload sides)
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 15 --workload clocks)
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 200 --seconds 4 --workload sick-host)
+	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 8 --workload last-host)
 
 sim-quick: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 30 --report build/sim-quick.json $(ARGS)

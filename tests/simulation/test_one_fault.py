@@ -17,6 +17,15 @@ def test_one_faulty_host_changes_no_reply(seed):
     assert not idle_reason(outcome, OPTIONS)
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", tiers(range(1, 8), default=1))
+def test_the_last_host_accepts_carts_and_loses_none(seed):
+    options = SimOptions(workload="last-host", seconds=8)
+    outcome = run(seed, options)
+    assert outcome.violations == []
+    assert not idle_reason(outcome, options)
+
+
 @pytest.mark.slow
 def test_the_one_fault_workload_is_deterministic():
     assert run(1, OPTIONS) == run(1, OPTIONS)

@@ -116,6 +116,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
             "spares",
             "sick-host",
             "clocks",
+            "last-host",
             "peak",
         ]
     ),
@@ -134,6 +135,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
     "locks: clients race for locks under those faults, while hosts join. "
     "sides: clients race on each side of a partition. "
     "clocks: TTLs, locks and reads, while one host at a time has a wrong or stopped clock. "
+    "last-host: carts with when_alone=accept, on a host that is cut off or outlives the others. "
     "peak: more requests than the nodes can serve, from clients that time out and retry.",
 )
 @click.option(

@@ -60,6 +60,7 @@ from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.one_fault.claims import ClaimSimulation
 from quorate_testing.sim.one_fault.dead_hosts import SpareSimulation
+from quorate_testing.sim.one_fault.last_host import LastHostSimulation
 from quorate_testing.sim.one_fault.locks import LockSimulation
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
 from quorate_testing.sim.one_fault.sick_hosts import SickHostSimulation
@@ -556,5 +557,6 @@ SIMULATIONS: dict[str, Callable[[int, SimOptions, Callable[[str], None] | None],
     "spares": SpareSimulation,
     "sick-host": SickHostSimulation,
     "clocks": ClockSimulation,
+    "last-host": LastHostSimulation,
     "peak": PeakSimulation,
 }

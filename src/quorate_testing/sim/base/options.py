@@ -65,6 +65,7 @@ class SimOptions(msgspec.Struct, frozen=True):
         "spares",
         "sick-host",
         "clocks",
+        "last-host",
         "peak",
     ] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
@@ -80,6 +81,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     same faults. `peak`: more requests than the nodes can serve, from clients that time out and retry (`peak`).
     `locks`: clients race for locks under those faults, while hosts join. `sides`: clients race on each side of a
     partition, and get what the guarantees promise there (`one_fault`).
+    `last-host`: carts with `when_alone=accept`, on a host that is cut off or outlives the others (`one_fault`).
     `clocks`: one host at a time has a wrong or stopped clock (`one_fault`).
     `one-key`: MULTIs and scripts on single always-writable keys (`one_key`)."""
     features: tuple[str, ...] = ()

@@ -46,6 +46,7 @@ MUTANT_MODULES: Final = (
     "several_keys",
     "moves",
     "one_fault",
+    "last_host",
     "one_key",
     "clocks",
     "replacement",
