@@ -560,7 +560,7 @@ class Bucket[Written = Any, Read = Any]:
                 or (time.renews and await self._has_changed(key, context))
             ):
                 raise
-            repeat = partial(error.retry, max(timeout_ms, CONTENDED_REQUEST_MS))
+            repeat = partial(error.retry, max(timeout_ms or self._calls.timeout_ms, CONTENDED_REQUEST_MS))
         else:
             return
         while True:

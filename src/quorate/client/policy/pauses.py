@@ -11,6 +11,7 @@ from quorate.base.limits import (
     ATTEMPT_TIMEOUT_MIN_MS,
     CONTENTION_DELAY_MAX_MS,
     CONTENTION_DELAY_MIN_MS,
+    REQUEST_TIMEOUT_DEFAULT_MS,
     RETRY_DELAY_MAX_MS,
     RETRY_DELAY_MIN_MS,
     SEED_TIMEOUT_MIN_MS,
@@ -123,8 +124,10 @@ class UpdateTime:
         self._context = ""
         return True
 
-    def left_ms(self, now_ms: float) -> float:
-        """Return the time limit for the update's next request."""
+    def left_ms(self, now_ms: float) -> float | None:
+        """Return the time limit for the update's next request, or None for the client's default."""
+        if self.renews and self._context is None and self._time_limit_ms == REQUEST_TIMEOUT_DEFAULT_MS:
+            return None
         if self._context is not None and now_ms < self._renews_until_ms:
             return max(self._time_limit_ms, CONTENDED_REQUEST_MS)
         return min(self._time_limit_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._time_limit_ms - now_ms))

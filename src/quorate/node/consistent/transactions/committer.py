@@ -199,7 +199,7 @@ class Committer:
     def _rounds_allowance_ms(self) -> int:
         """Return the extra time that a commit's rounds may take because members are far away, or disks slow."""
         node = self._node
-        return int(4 * node.peers.patience_ms(node.view.other_numbers)) + 2 * node.storage.sync_timer.patience_ms
+        return int(4 * (node.peers.patience_ms(node.view.other_numbers) + node.parts.time_limits.quorum_ms()))
 
     async def _run_attempt(self, commit: _CommitAttempt, reply: Callable[[CommitResult | Failure], None]) -> None:
         node = self._node
@@ -224,7 +224,7 @@ class Committer:
         replies_first = len(commit.prepared) <= limits.FAN_OUT_REQUESTS_MAX and not is_long
         if replies_first:
             node.ports.scheduler.call_soon(partial(reply, result))
-        timeout_ms = long_write_ms(node.ports.options.request_timeout_ms, commit.changes_max) if is_long else 0
+        timeout_ms = long_write_ms(node.parts.time_limits.limit_ms(), commit.changes_max) if is_long else 0
         # If no intent holds a write, discard them even after a commit. That has the same effect as applying them, and
         # needs no sync.
         step = Apply(intent.transaction, syncs_later) if done and commit.written else Discard(intent.transaction)
@@ -340,7 +340,7 @@ class _CommitAttempt:
             # As a retry, the put leaves a completion record even if the primary key's value is unchanged.
             put = replace(put, delivery=replace(put.delivery, attempt=1))
         if len(self.written) > limits.ISOLATED_KEYS_MAX:  # The commit record takes a while to encode and to store.
-            usual_ms = long_write_ms(self._node.ports.options.request_timeout_ms, len(changes_of(put)))
+            usual_ms = long_write_ms(self._node.parts.time_limits.limit_ms(), len(changes_of(put)))
             put = replace(put, timeout_ms=usual_ms + len(self.written) // _KEYS_RECORDED_PER_MS_MIN)
         answer: StepResult = await send(self._node, put)
         if isinstance(answer, PutResult):

@@ -115,7 +115,7 @@ class OneRoundCommits:
             small = CommitAll(puts, request.ticket, is_traced=request.is_traced)
             return with_step(replace(primary, publication=request.publication), small)
         changes = len(request.reads) + sum([1 + len(changes_of(write)) for write in request.writes])
-        timeout_ms = min(long_write_ms(self._node.ports.options.request_timeout_ms, changes), limits.COMMIT_MS_MAX)
+        timeout_ms = min(long_write_ms(self._node.parts.time_limits.limit_ms(), changes), limits.COMMIT_MS_MAX)
         large = CommitLarge(puts, request.ticket, request.is_traced)
         return with_step(replace(primary, timeout_ms=timeout_ms, publication=request.publication), large)
 
