@@ -65,7 +65,8 @@ _DATA: Final = (
 )  # fmt: skip
 _REQUESTS: Final = (
     ("Time limit", _time(limits.REQUEST_TIMEOUT_DEFAULT_MS),
-     f"`request_timeout_ms` sets it. A request can ask for up to {_time(limits.REQUEST_TIMEOUT_MAX_MS)}."),
+     "`request_timeout_ms` sets it, and it [grows](../build/retries.md#time-limits). "
+     f"A request can ask for up to {_time(limits.REQUEST_TIMEOUT_MAX_MS)}."),
     ("Page of a listing", f"{limits.LIST_PAGE_KEYS_MAX:,} keys",
      f"A page with values ends at {_size(limits.RANGE_BYTES_MAX)}."),
     ("Writes waiting for one key", f"{limits.CHANGES_WAITING_MAX:,}", "Further writes are refused."),
