@@ -113,6 +113,7 @@ CONSTANTS: Final = (
     "quorate/values/elements/media_types.py",
     "quorate/values/expiry/late_extensions.py",
     "quorate/values/indexes/declarations.py",
+    "quorate/values/key_transactions.py",
     "quorate/values/pages/adoption.py",
     "quorate/values/put_runs.py",
     "quorate/values/requests.py",
