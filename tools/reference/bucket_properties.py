@@ -11,5 +11,5 @@ def page() -> str:
         "Bucket properties",
         "[Set them](../start/choose-a-bucket.md#set-properties) with `quorate bucket set BUCKET NAME=VALUE`.",
         table(("Property", "Default", "Meaning"), rows),
-        "An upgraded cluster [keeps some older defaults](../operate/upgrades.md#defaults-of-older-clusters).",
+        "A migration from an old release [changes some defaults](../operate/upgrades.md#defaults-of-older-clusters).",
     )

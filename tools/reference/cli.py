@@ -51,7 +51,8 @@ def page() -> str:
     return document(
         "Command line",
         "Each command's `--help` has more detail, and examples. If you repeat an option that takes one value, the last "
-        "value counts, and the command warns.",
+        "value counts, and the command warns. If the option selects data, as `--key` and `--prefix` do, the command "
+        "refuses, and exits with 2.",
         table(("task", "commands"), index),
         "## Common options",
         "Every command that connects to a cluster takes these options. The others take `--json` too.",

@@ -30,9 +30,8 @@ SYNTAX: Final = {
     "KV.INDEX": ("CREATE bucket name field [TEXT|NUMBER|TIME]",
                  "Creates an index. Also `DROP bucket name`, `LIST bucket`, and `FIELDS bucket` for only the fields."),
     "KV.QUERY": ("bucket index [EQ value] [FROM value] [TO value] [TEXT|NUMBERS] [REV] [VALUES] [LIMIT n] "
-                 "[CURSOR cursor] [PARTIAL] [WARN] [LOCAL] [TIMEOUT ms]",
-                 "Queries an index, and replies like `KV.RANGE`. `PARTIAL` appends 1 or 0: whether it is incomplete. "
-                 "`WARN` then appends an empty string."),
+                 "[CURSOR cursor] [PARTIAL] [LOCAL] [TIMEOUT ms]",
+                 "Queries an index, and replies like `KV.RANGE`. `PARTIAL` appends 1 or 0: whether it is incomplete."),
     "KV.FEED": ("ON|OFF bucket", "Turns the change feed on or off."),
     "KV.CHANGES": ("bucket [CURSOR cursor] [LIMIT n] [WAIT ms] [PARTIAL] [TIMEOUT ms]",
                    "Returns `[cursor, changes, more]`. Each change is `[key, event, KV.GET reply]`. "
