@@ -11,7 +11,7 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import RECONNECT_DELAY_MAX_MS, SLOTS
 from quorate.base.members import Member
 from quorate.client.policy.routing import Node, Router
-from quorate.client.wire.protocol import NO_SLOT, AttemptFailure, FailureKind
+from quorate.client.wire.protocol import NO_SLOT, AttemptFailure, Command, FailureKind, Safety
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
@@ -37,6 +37,16 @@ def test_the_client_routes_to_the_replicas_in_the_keys_preference_list(
     expected = PreferenceLists(ring).of(ring.partition_of_slot(slot), n).replicas
     assert addresses_of(router.replicas(b"carts", slot)) == [f"127.0.0.1:{7400 + number}" for number in expected]
     assert len(router.replicas(b"other", slot)) == min(3, members)
+
+
+def test_a_change_of_members_goes_to_the_keys_coordinator_unless_that_is_slow() -> None:
+    router = router_of(ring_of([1, 2, 3]))
+    add = Command("SADD", b"", int, Safety.REPEATABLE, slot=7)
+    first = router.replicas(b"carts", add.slot)[0]
+    first.latency_ms = 5
+    assert router.choose(b"carts", add) is first
+    first.latency_ms = 200
+    assert router.choose(b"carts", add) is not first
 
 
 def test_a_command_without_a_slot_may_go_to_any_node() -> None:

@@ -394,15 +394,18 @@ class Router[NodeT: Node]:
         """Return the node for the next attempt of `command`, or None if all were `tried`.
 
         Changes of counters and collections go to the first replica, because the others would forward them there.
+        If the link to it then failed, their outcome would be unknown.
         """
         if self._tables is not None and command.slot != NO_SLOT:
             for node in self._tables.in_leader_order(bucket, command.slot):
                 if not (node.suspected or node.abroad or node in tried or node.silent_ms > _LEADER_SILENCE_MS):
                     return node
         replicas = self.replicas(bucket, command.slot)
-        if command.safety is Safety.ONCE and command.slot != NO_SLOT and replicas:
+        if command.is_sent_once() and command.slot != NO_SLOT and replicas:
             first = replicas[0]
-            if not first.suspected and first not in tried:
+            # A slow replica may have given up coordinating. `ONCE` stays with it, as restores need one node for a key.
+            is_prompt = command.safety is Safety.ONCE or first.latency_ms + first.silent_ms < FAR_MS
+            if is_prompt and not first.suspected and first not in tried:
                 return first
         return self.pick(replicas, tried)
 
