@@ -217,6 +217,23 @@ def test_two_connected_hosts_both_sync_a_write_before_its_reply(unsynced):
     assert not replies[0].is_alone and single_copies(cluster) == 0
 
 
+@pytest.mark.parametrize("command", ["SET b:k v", "SADD b:k tea"])
+def test_a_write_that_begins_alone_succeeds_although_a_host_returns_during_its_sync(command):
+    cluster = start()
+    cluster.isolate(1)
+    cluster.world.run(3_000)
+    cluster.engines[1].held_syncs = syncs = []
+
+    def end_syncs():
+        cluster.engines[1].held_syncs = None
+        for done in syncs:
+            done(None)
+
+    cluster.world.at(20, cluster.heal)
+    cluster.world.at(100, end_syncs)
+    assert run(session_of(cluster, 1), command) in (b"OK", 1)
+
+
 def test_the_last_host_syncs_a_write_before_its_reply():
     cluster, replies = start(), []
     cluster.isolate(1)
