@@ -1,4 +1,4 @@
-"""Says which requests still work at a node that reaches only some members, from each bucket's n, r and w.
+"""Says which requests still work at a node that reaches only some members, from each bucket's quorums.
 
 It counts hosts instead of examining each partition, so "may" means that enough replicas of some key could be away.
 """
@@ -16,6 +16,10 @@ _NAMES_MAX: Final = 3
 _Verdict = tuple[Literal["works", "stale", "fails"], str]
 _WORKS: Final[_Verdict] = ("works", "Reads and writes work in {}.")
 _STALE: Final[_Verdict] = ("stale", "Writes work in {}, but reads may miss recent writes.")
+_ALONE: Final[_Verdict] = (
+    "stale",
+    "Writes work in {}, but have one copy. Reads may miss recent writes, and fail for keys that this host lacks.",
+)
 _READS_UNSURE: Final[_Verdict] = ("fails", "Writes work in {}, but reads may fail or miss recent writes.")
 _READS_FAIL: Final[_Verdict] = ("fails", "Writes work in {}, but reads fail unless they ask for a smaller r.")
 _WRITES_FAIL: Final[_Verdict] = (
@@ -29,9 +33,9 @@ _NO_MAJORITY: Final[_Verdict] = ("fails", "Reads and writes fail in {}, because 
 
 def group_quorums(buckets: Mapping[str, BucketProperties]) -> list[BucketQuorum]:
     """Group the buckets that tolerate the same faults. Those that are like `DEFAULT_BUCKETS` go unnamed."""
-    names: dict[tuple[int, int, int, bool, bool], list[str]] = {}
+    names: dict[tuple[int, int, int, bool, bool, bool], list[str]] = {}
     for name, one in buckets.items():
-        names.setdefault((one.n, one.r, one.w, one.strict, one.conflicts == "none"), []).append(name)
+        names.setdefault((one.n, one.r, one.w, one.strict, one.conflicts == "none", one.accepts_alone), []).append(name)
     return [BucketQuorum(_buckets_text(those), *quorum) for quorum, those in names.items()]
 
 
@@ -52,8 +56,10 @@ def effects_on(status: ClusterDocument, reached: list[str], quorums: list[Bucket
         away = [one for one in members if one.name not in reached]
         # Replicas are on different hosts where there are enough, so the workers of one host count once.
         count = _count_hosts if _count_hosts(members) >= quorum.n else len
-        present = count([one for one in members if one.name in reached])
-        buckets.setdefault(_judge(quorum, present, count(away)), []).append(quorum.buckets)
+        present = [one for one in members if one.name in reached]
+        is_alone = quorum.accepts_alone and _count_hosts(present) == 1 < _count_hosts(members)
+        verdict = _ALONE if is_alone else _judge(quorum, count(present), count(away))
+        buckets.setdefault(verdict, []).append(quorum.buckets)
     return [
         NetworkEffect(kind, text.format("all buckets" if len(buckets) == 1 else ", ".join(names)))
         for (kind, text), names in buckets.items()

@@ -117,6 +117,7 @@ class BucketQuorum(msgspec.Struct, frozen=True):
     w: int
     strict: bool
     consensus: bool
+    accepts_alone: bool = False
 
 
 class NetworkDocument(msgspec.Struct, frozen=True):

@@ -174,7 +174,9 @@ class Readiness(Component):
     def _reaches_quorum(self, bucket: BucketView, placement: Placement, quorum: int) -> bool:
         """True if `quorum` replicas are connected, or as many hosts with replicas or fallbacks. In an always-writable
         bucket, those accept every write. Each zone has only one replica of a key, so a zone that is cut off depends on
-        them."""
+        them. With `when_alone=accept`, a host that is alone is its own quorum."""
+        if bucket.accepts_alone and self._is_alone():
+            return True
         connected, hosts = self._peers.connected, self._view.hosts
         reached = list(filter(connected, placement.read_replicas))
         if len(reached) >= quorum:
@@ -183,6 +185,11 @@ class Readiness(Component):
             return False
         reached += filter(connected, placement.fallbacks)
         return len({hosts.get(member) for member in reached}) >= quorum
+
+    def _is_alone(self) -> bool:
+        """True if no other host of this region is connected. Requests may still wait a moment for one to return."""
+        peers, near = self._peers, filter(self._view.is_near, self._view.other_numbers)
+        return not any(peers.connected(member) and not peers.shares_host(member) for member in near)
 
     def _others_can_take_over(self) -> bool:
         """True if enough other hosts can take over this node's clients: at least half are connected and, according to

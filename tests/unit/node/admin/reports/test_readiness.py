@@ -100,7 +100,13 @@ def test_a_node_that_is_cut_off_is_not_ready() -> None:
 @pytest.mark.parametrize("names", [("a", "b", "c"), ("a.1", "b.1", "c.1", "a.2", "b.2", "c.2")])
 @pytest.mark.parametrize(
     ("settings", "serves"),
-    [({"r": "1", "w": "1"}, True), ({"r": "1"}, False), ({"ttl": "60"}, False), ({"conflicts": "none"}, False)],
+    [
+        ({"when_alone": "accept"}, True),
+        ({"r": "1", "w": "1"}, True),
+        ({"r": "1"}, False),
+        ({"ttl": "60"}, False),
+        ({"conflicts": "none"}, False),
+    ],
 )
 def test_a_lone_host_is_ready_for_exactly_the_buckets_that_it_serves(names, settings, serves):
     cluster = SmallCluster(size=len(names), names=names)
