@@ -15,6 +15,7 @@ from tests.browser.console import (
 )
 from tests.integration.running_up import UpProcess
 from tests.support.processes.cluster import free_base_port
+from tests.support.scenarios.network_reports import status_under
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("chromium", "chromedriver")]
 
@@ -42,6 +43,17 @@ def test_the_summary_gives_the_reason_why_a_host_is_not_ready(page: Page) -> Non
     )
     warnings = [one["text"] for one in summary["findings"] if one["level"] == "warning"]
     assert warnings == ["h1 is not ready: a reason.", "h1 cannot vote: another."]
+
+
+def test_the_summary_adds_up_a_hosts_writes_with_one_copy(page: Page) -> None:
+    judge = """const [cluster, done] = arguments;
+        import("./health.js").then(({ judge }) => done(judge(cluster, {}, { defaults: { n: 3, w: 2 } }, false)))"""
+    status = status_under(["h1.1", "h1.2", "h2.1", "h3.1"], lambda one, other: one[:2] != other[:2])
+    for member in status["members"][:2]:
+        member["report"]["single_copy_writes"] = 21
+    page.open("cluster")
+    findings = page.driver.execute_async_script(judge, status)["findings"]
+    assert [one["level"] for one in findings if "42 writes" in one["text"]] == ["warning"]
 
 
 def test_the_summary_names_overloaded_hosts_and_their_users(page: Page) -> None:

@@ -301,6 +301,8 @@ SERIES: tuple[Series, ...] = (
     _counter("quorate_hints_redirected_total", "hints_redirected",
              "Hints given to the other replicas because theirs was away for too long."),
     _counter("quorate_hints_lost_total", "hints_lost", "Hints that could not be kept."),
+    _gauge("quorate_single_copy_writes", "Writes that this node has accepted alone, and that no other host has yet.",
+           lambda facts: facts.report.get("single_copy_writes", 0)),
     # Metrics of cross-region replication.
     Series(
         "quorate_region_lag_seconds", "gauge",

@@ -27,6 +27,7 @@ def problems_of(status: ClusterDocument) -> list[str]:
         *map(describe_with_remedies, status.restores),
         *network_lines(status),
         *_unhealthy_node_lines(status),
+        *_single_copy_lines(status),
         *overload_lines(status),
         *_cluster_problems(status),
         *history_problems(status),
@@ -91,6 +92,15 @@ def _unhealthy_node_lines(status: ClusterDocument) -> list[str]:
     ]
 
 
+def _single_copy_lines(status: ClusterDocument) -> list[str]:
+    counts = {host: sum(one.report.single_copy_writes or 0 for one in workers) for host, workers in status.hosts}
+    return [
+        f"{host} has the only copy of {count} write{'s' * (count > 1)}. Keep its disk until it reaches another host."
+        for host, count in counts.items()
+        if count
+    ]
+
+
 def _cluster_problems(status: ClusterDocument) -> list[str]:
     reports = [member.report for member in status.members]
     lines = [report.partial_transactions for report in reports if report.partial_transactions]
@@ -130,6 +140,8 @@ def _node_problems(status: ClusterDocument, name: str, member: MemberStatus) -> 
     lines = [*_readiness_problems(name, report), *_store_problems(name, report)]
     if report.certificate_fault:
         lines.append(f"TLS clients refuse {name}: {report.certificate_fault}.")
+    if report.admin_port_fault:
+        lines.append(f"An admin port of {name} is closed, so health checks there fail: {report.admin_port_fault}.")
     newest = max(one.report.ring_version for one in status.members)
     if report.ring_version < newest:
         lines.append(f"{name} uses ring version {report.ring_version}; the newest is {newest}")

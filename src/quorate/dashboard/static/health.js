@@ -166,6 +166,14 @@ function ofHost(cluster, { name, workers }) {
     ...asHost[0].filter(isShared),
     ...workers.flatMap((one, index) => ofNode(cluster, one, one.name).filter((_, at) => !isShared(asHost[index][at]))),
   ];
+  const singleCopies = sum(workers.map(({ report }) => report.single_copy_writes ?? 0));
+  if (singleCopies)
+    found.push({
+      // Without a real fault, the writes are part of an experiment, or are being delivered.
+      level: cluster.network?.faults.some(({ isRequested }) => !isRequested) ? "warning" : "info",
+      text: `${name} has the only copy of ${counted(singleCopies, "write")}.`,
+      advice: "Keep its disk until it reaches another host.",
+    });
   const filling = workers.filter(({ report }) => report.partitions_being_filled);
   if (filling.length) {
     const partitions = counted(sum(filling.map(({ report }) => report.partitions_being_filled)), "partition");
@@ -209,6 +217,8 @@ function ofNode(cluster, member, name) {
     add("info", `${cluster.seen_by} sees ${name} as ${opinion.state}: ${opinion.reason}.`);
   if (report.partial_transactions) add("error", `${name}: ${report.partial_transactions}.`);
   if (report.certificate_fault) add("warning", `TLS clients refuse ${name}: ${report.certificate_fault}.`);
+  if (report.admin_port_fault)
+    add("warning", `An admin port of ${name} is closed, so health checks there fail: ${report.admin_port_fault}.`);
   if (report.store_damage) add("warning", `${name}: ${report.store_damage}`);
   const damaged = report.trees?.damaged_records;
   if (damaged) add("warning", `${name} has ${counted(damaged, "damaged record")}.`, "Run `quorate repair`.");

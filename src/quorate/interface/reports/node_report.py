@@ -261,12 +261,15 @@ class NodeReport(Admin, frozen=True, kw_only=True):
     peers: dict[str, PeerHealth] = {}
     network: dict[str, PeerLink] | UnsetType = UNSET
     hints: KeptHints = field(default_factory=lambda: KeptHints(0, 0, {}))
+    single_copy_writes: int | UnsetType = UNSET
+    """Writes that this node has acknowledged alone (`when_alone=accept`), and that no other host has yet."""
     partitions_being_filled: int = 0
     filling_waits_for: list[str] = []
     awaits_hints_from: list[str] = []
     trees: TreesReport = field(default_factory=TreesReport)
     store_damage: str = ""
     certificate_fault: str | UnsetType = UNSET
+    admin_port_fault: str | UnsetType = UNSET
     partial_transactions: str = ""
     emptied_by_ring_version: int | UnsetType = UNSET
     anti_entropy: AntiEntropyReport = field(default_factory=AntiEntropyReport)

@@ -20,5 +20,7 @@ class Probes:
     """Selects the disconnected members that show signs of life below the transport."""
     certificate_fault: Callable[[], str]
     """Returns why clients refuse this node's certificate, or ""."""
+    admin_port_fault: Callable[[], str]
+    """Returns why an admin port of this node or its host is closed, or ""."""
     own_settings: Callable[[], ClientSettings]
     """Returns this node's settings that clients depend on."""

@@ -44,6 +44,8 @@ class HostHealth(msgspec.Struct, frozen=True, tag=True):
     """Describes the workers that keep failing, while the others serve."""
     unusable: str = ""
     """Why the host should get no clients even as a last resort, whatever a single worker could serve."""
+    admin_port_fault: str = ""
+    """Why the admin port of a shared address is closed."""
 
 
 class ScrapeAsk(msgspec.Struct, frozen=True, tag=True):

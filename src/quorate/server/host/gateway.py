@@ -20,6 +20,8 @@ from contextlib import asynccontextmanager, closing
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from quorate.adapters.host_metrics import WorkerFacts, merge_scrapes
 from quorate.adapters.runtime.system import SystemClock
 from quorate.base.admission.backlog import Backlog
@@ -33,7 +35,7 @@ from quorate.server.host.client_queue import limit_clients, put_client, take_cli
 from quorate.server.host.health import WorkerHealth, choose_receivers, judge_host
 from quorate.server.host.ledger import HostLedger
 from quorate.server.host.shared_port import SharedPort
-from quorate.server.network.admin_ports import for_admin_port, log_missing
+from quorate.server.network.admin_ports import for_admin_port, is_needed, log_missing
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.client_ports import LISTEN_BACKLOG, AcceptedClients
 from quorate.server.network.intake import call_later
@@ -185,6 +187,10 @@ class Gateway:
         self._open_ports(is_ready=not health.unready)
         faults = [port.fault for name, port in self._ports.items() if port.fault and not name.is_admin]
         health = HostHealth(faults[0], unusable=faults[0]) if faults else health
+        closed = (
+            port.fault for name, port in self._ports.items() if name.is_admin and is_needed(self._addresses[name])
+        )
+        health = replace(health, admin_port_fault=next(filter(None, closed), ""))
         if health != self._health:
             self._health = health
             for worker in serving:

@@ -85,6 +85,10 @@ class WorkerLink:
             return self._health.degraded
         return self._health.unready
 
+    @property
+    def admin_port_fault(self) -> str:
+        return self._health.admin_port_fault
+
     async def scrape(self, with_usage: bool) -> tuple[str, bytes] | None:
         text = await self._channel.ask_for_metrics(with_usage, 2 * WORKER_SCRAPE_TIMEOUT_S)
         return None if text is None else (CONTENT_TYPE, text.encode())

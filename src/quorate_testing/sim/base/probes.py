@@ -5,5 +5,10 @@ from typing import Final
 from quorate.node.admin.probes import Probes
 
 NO_PROBES: Final = Probes(
-    measure_room=None, measure_links=None, find_living=None, certificate_fault=str, own_settings=dict
+    measure_room=None,
+    measure_links=None,
+    find_living=None,
+    certificate_fault=str,
+    admin_port_fault=str,
+    own_settings=dict,
 )

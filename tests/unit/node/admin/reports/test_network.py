@@ -64,6 +64,8 @@ def test_no_removal_is_advised_for_a_node_that_answers_on_another_side(awaited, 
         ({}, 2, "fails"),
         ({"r": 1, "w": 1}, 1, "stale"),
         ({"r": 1, "w": 1}, 3, "fails"),
+        ({"when_alone": "accept"}, 1, "works"),
+        ({"when_alone": "accept"}, 4, "stale"),
         ({"w": 3}, 1, "works"),
         ({"w": 3, "strict": True}, 1, "fails"),
         ({"conflicts": "none"}, 1, "works"),
@@ -83,6 +85,14 @@ def test_the_workers_of_a_lone_host_are_no_quorum(properties):
         return status["network"]["sides"][0]["effects"]
 
     assert effects([f"h{host}.{worker}" for host in (1, 2, 3) for worker in (1, 2)], 2) == effects(FIVE[:3], 1)
+
+
+def test_status_adds_up_a_hosts_writes_with_one_copy():
+    status = status_under(["h1.1", "h1.2", "h2.1", "h3.1"], apart("h1.1", "h1.2"))
+    for member in status["members"][:2]:
+        member["report"]["single_copy_writes"] = 21
+    (line,) = [line for line in problems_of(typed(ClusterDocument, status)) if "42 writes" in line]
+    assert line.startswith("h1 ")
 
 
 def test_a_dead_host_with_many_workers_is_one_fault_and_one_line():
