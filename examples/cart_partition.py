@@ -20,7 +20,7 @@ with quorate.local(nodes=3) as cluster:
     at_n1.update({"eggs": 6, "milk": 1})
     print("The cart has", show(at_n1.all()))
 
-    carts.configure(r=1, w=1)  # From now on, even a node that is alone serves the cart.
+    carts.configure(w=2, when_alone="accept")  # From now on, even a node that is alone serves the cart.
     cluster.partition("n3")
     print("n3 is cut off from n1 and n2.")
     at_n1.increment("eggs", 2)

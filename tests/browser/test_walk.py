@@ -220,7 +220,7 @@ def test_the_walk_follows_steps_that_are_repeated_undone_or_reordered_in_a_termi
     wait_for_step(page, "Store")
     terminal("quorate local cut n1")  # The page's own node, which the walk would not choose.
     wait_for_step(page, "Cut")
-    terminal(f"quorate put guided-walk {key} 'milk, tea' --w 1 --node {addresses['n1']}")
+    terminal(f"quorate put guided-walk {key} 'milk, tea' --node {addresses['n1']}")
     page.until(lambda: "milk, tea" in page.text("walk-copies"), "the tea is shown")
     wait_for_step(page, "Cut")
     page.press("walk-next")

@@ -47,7 +47,8 @@ function changeOfCart({ place }) {
 
 /** The first step sets the properties, so they matter only once the cart is stored. */
 function changeOfBucket(scene) {
-  const changed = missingProperties(scene).map(([name]) => `\`${name}=${scene.properties[name]}\``);
+  const properties = { when_alone: "refuse", ...scene.properties };
+  const changed = missingProperties(scene).map(([name]) => `\`${name}=${properties[name]}\``);
   if (changed.length && valuesIn(scene.place.replicas).length)
     return lost("The bucket has changed", `\`${BUCKET}\` now has ${list(changed)}, which does not suit this story.`);
 }

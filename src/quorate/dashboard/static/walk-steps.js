@@ -26,22 +26,25 @@ export function missingProperties({ cluster: { members }, properties }) {
   const hosts = byHost(members).length;
   const quorums = { n: Math.min(3, hosts > 1 ? hosts : members.length), r: 2, w: 2, strict: false };
   const wanted = { conflicts: "siblings", placement: "spread", ...quorums, ttl: 0, read_only: false };
-  return Object.entries(wanted).filter(([name, value]) => (properties[name] ?? value) !== value);
+  const missing = Object.entries(wanted).filter(([name, value]) => (properties[name] ?? value) !== value);
+  return properties.when_alone === "accept" ? missing : [...missing, ["when_alone", "accept"]];
 }
 
-/** A read of the cart, and a write with its context. A node that is alone on its side can wait only for itself. */
+/** A read of the cart, and a write with its context. */
 function replaceCart(value, nodeOf) {
-  const isAlone = (scene) => scene.place.sides.some((side) => String(side) === nodeOf(scene));
+  // `when_alone` counts hosts. So in a cluster of one host, a lone worker must ask for a quorum of one.
+  const isLoneWorker = (scene) =>
+    byHost(scene.cluster.members).length === 1 && scene.place.sides.some((side) => String(side) === nodeOf(scene));
   return {
     async run(scene) {
       const [node, key] = [nodeOf(scene), `${BUCKET}:${scene.key}`];
-      const quorum = (name) => (isAlone(scene) ? [name, "1"] : []);
+      const quorum = (name) => (isLoneWorker(scene) ? [name, "1"] : []);
       const [context] = await callOn(node, "KV.GET", key, ...quorum("R"));
       await callOn(node, "KV.PUT", key, value, "TYPE", "text/plain", "CTX", context, ...quorum("W"));
     },
     commands(scene) {
       const line = (text, quorum) =>
-        commandLine(scene.cluster, isAlone(scene) ? `${text} --${quorum} 1` : text, nodeOf(scene));
+        commandLine(scene.cluster, isLoneWorker(scene) ? `${text} --${quorum} 1` : text, nodeOf(scene));
       return [
         `SEEN=$(${line(`get ${BUCKET} ${scene.key} --json`, "r")} | jq -r .context)`,
         line(`put ${BUCKET} ${scene.key} '${value}' --context $SEEN`, "w"),
@@ -111,7 +114,7 @@ const cut = {
   isReached: (scene) => isSplitInto(scene, FIRST, FIRST) || isSplitInto(scene, FIRST, FAR),
   explain: ({ far }) => ({
     title: "The network is split",
-    text: `${far} still runs, but it cannot reach the other nodes, and neither side can tell whether the other has crashed. A write normally waits for two nodes, so ${far} now accepts only writes that wait for one.`,
+    text: `${far} still runs, but it cannot reach the other nodes, and neither side can tell whether the other has crashed. A write normally waits for two nodes, but this bucket has \`when_alone=accept\`, so ${far} now makes do with its own copy.`,
   }),
 };
 
@@ -137,7 +140,7 @@ const writeFar = {
   isReached: (scene) => isSplitInto(scene, NEAR, FAR),
   explain: ({ far }) => ({
     title: "The two sides disagree",
-    text: `A second shopper, who had also seen only the milk, added tea on ${far}, and waited for that node alone (\`--w 1\`). Each side now lacks the other's write, and keeps hints for it.`,
+    text: `A second shopper, who had also seen only the milk, added tea on ${far}, which stored the only copy. Each side now lacks the other's write, and keeps hints for it.`,
   }),
 };
 
