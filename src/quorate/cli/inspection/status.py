@@ -83,9 +83,9 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     latencies. A worker in trouble also gets its own line. --json has more detail, and includes the output of
     `quorate transfers` and `quorate staleness`.
 
-    Exits with 1 if a node is down, is not ready, cannot vote or has a slow or faulty disk, if a bucket refuses
-    requests because too few nodes are left, or if a restore is unfinished. Overload and a far host do not change the
-    exit code.
+    Exits with 1 if a node is down, is not ready, cannot vote, has a slow or faulty disk or a closed admin port, if a
+    bucket refuses requests because too few nodes are left, or if a restore is unfinished. Overload and a far host do
+    not change the exit code.
     """
     with cluster.link() as link:
         status = link.call(ShowStatus())
@@ -108,7 +108,8 @@ def status_command(cluster: Cluster, as_json: bool, all_workers: bool, wide: boo
     are_all_ready = all(one.state == "up" and not (one.not_ready_because or one.cannot_vote_because) for one in reports)
     are_disks_healthy = all(one.disk_state == "healthy" for one in reports)
     are_buckets_complete = not status.restores and not any(warning.refused for warning in status.warnings)
-    return OK if are_all_ready and are_disks_healthy and are_buckets_complete else ERROR
+    are_ports_open = not any(one.admin_port_fault for one in reports)
+    return OK if are_all_ready and are_disks_healthy and are_ports_open and are_buckets_complete else ERROR
 
 
 def _print_status(
