@@ -7,7 +7,7 @@ from quorate import LocalCluster
 
 @pytest.mark.quorate(nodes=3)
 def test_a_cart_survives_a_partition(quorate_cluster: LocalCluster) -> None:
-    quorate_cluster.client.bucket("carts").configure(r=1, w=1)  # One node suffices.
+    quorate_cluster.client.bucket("carts").configure(when_alone="accept")  # Even a lone host serves carts.
     phone = TestClient(create_app(quorate_cluster.connect("n1")))
     laptop = TestClient(create_app(quorate_cluster.connect("n3")))
     quorate_cluster.partition("n3")
