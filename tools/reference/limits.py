@@ -151,7 +151,7 @@ _STORAGE: Final = (
     ("Hints per node", _size(limits.HINTS_BYTES_MAX),
      "Other regions may use half. Anti-entropy repairs what does not fit."),
     ("Snapshots for exports", f"{snapshots.SNAPSHOTS_MAX}, and {snapshots.SNAPSHOTS_PER_BUCKET_MAX} of one bucket",
-     f"None begins while a node's snapshots and write buffers take "
+     f"None begins while a node's snapshots and write buffers take about "
      f"{_size(PINNED_BUFFERS_MAX * WRITE_BUFFER_BYTES_DEFAULT)} of memory."),
     ("Pause of transactions for a snapshot", _time(snapshots.SNAPSHOT_PAUSE_MS_MAX),
      f"The next one waits {snapshots.SNAPSHOT_REST_FACTOR} times as long as this one took."),

@@ -73,7 +73,7 @@ class TransactionCluster(MembershipCluster):
         committer: Any = self.nodes[node].transactions()
         coordinator = self.nodes[node].router
         parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "load", "grace")}
-        parts |= {"place": coordinator.place, "pressure": coordinator.pressure}
+        parts |= {"place": coordinator.place, "pressure": coordinator.pressure, "parts": coordinator.parts}
         committer._node = committer._commit_records._node = committer._one_round._node = SimpleNamespace(
             put=put, **parts
         )

@@ -29,6 +29,7 @@ from quorate.dynamo.repair.messages import (
 )
 from quorate.dynamo.versions.record import encode_record
 from quorate.net.messages import PeerMessage, Status
+from quorate.node.common.health.messages import StateNotice
 from quorate.node.common.links.messages import Fragment
 from quorate.storage.envelope import unpack
 from tests.support.clusters.exchange_cluster import (
@@ -352,9 +353,11 @@ def interrupt_exchange(interrupt: Callable[[SmallCluster], None]) -> tuple[Small
     while not sent_messages(cluster, LeafKeysReply):
         cluster.world.run(1)
     interrupt(cluster)
-    before = len([sender for sender, _, _ in cluster.sent if sender == 1])
+    cluster.sent.clear()
     figures = under_way.finish()
-    assert len([sender for sender, _, _ in cluster.sent if sender == 1]) == before
+    assert [
+        message for sender, _, message in cluster.sent if sender == 1 and not isinstance(message, StateNotice)
+    ] == []
     assert not figures.complete
     return cluster, figures.ended_because
 
