@@ -2,11 +2,13 @@
 
 from enum import Enum, auto
 from itertools import count
+from random import Random
 from typing import Any, NamedTuple
 
 import pytest
 
 from quorate.base.failure import Failure
+from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.messages import PeerMessage
 from quorate.values.flat_writes import ForwardPut
@@ -97,8 +99,8 @@ TYPES = {
 class Partition(SmallCluster):
     """Five nodes, of which two will be cut off. `replicas_here` of them are replicas of all keys of `new_key`."""
 
-    def __init__(self, replicas_here: int, conflicts: str = "siblings") -> None:
-        super().__init__(5)
+    def __init__(self, replicas_here: int, conflicts: str = "siblings", level: int = FEATURE_LEVEL_MAX) -> None:
+        super().__init__(5, level=level)
         self.follow_key(b"{tag}")
         self.replicas_here = replicas_here
         self.side = [*self.replicas[:replicas_here], *self.others][:2]
@@ -349,8 +351,61 @@ def test_a_fallback_coordinates_if_the_one_before_it_refuses_as_quorate_0_17_doe
             cluster.send_on_link(sender, target, message)
 
     cluster = Partition(0)
-    key = cluster.new_key()
+    key, plain = cluster.new_key(), cluster.new_key()
+    cluster.here.call("SET", plain, "old")
+    context, _ = cluster.here.call("KV.GET", plain)
     cluster.begin()
     cluster.interceptor = refuse_forwards
+    cluster.here.call("KV.DEL", plain, "CTX", context)
+    assert cluster.here.pipeline(f"SET {plain} 1", f"SET {plain} 2", f"GET {plain}") == [b"OK", b"OK", b"2"]
     assert [run(cluster.here, on(key, line)) for line in lines_of("INCR $k; EXPIRE $k 900; SET $k 5")] == [1, 1, b"OK"]
     assert cluster.here.multi([f"INCR {key}", f"GET {key}"]) == [6, b"6"]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("level", [FEATURE_LEVEL_MIN, FEATURE_LEVEL_MAX])
+@pytest.mark.parametrize("conflicts", CONFLICTS)
+def test_racing_puts_succeed_on_a_side_without_replicas(conflicts: str, level: int) -> None:
+    cluster, random = Partition(0, conflicts, level), Random(1)
+    key, numbers = cluster.new_key(), count()
+    cluster.begin()
+    cluster.here.call("SET", key, "old")
+    clients = [session_of(cluster, node) for node in cluster.side * 2]
+    for _ in range(25):
+        for client in random.sample(clients, len(clients)):
+            line = random.choice(["SET $k v#", "SET $k v# EX 900", "GETSET $k v#"])
+            client.send(on(key, line, next(numbers)))
+            cluster.world.run(random.random())
+        assert not [one for client in clients for one in client.wait_for_replies() if isinstance(one, Exception)]
+    last = cluster.here.call("GET", key)
+    cluster.end()
+    assert cluster.there.call("GET", key) == last
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("operation", [0, 7])
+@pytest.mark.parametrize("deletes", [False, True])
+@pytest.mark.parametrize("late", [ForwardPut, ForwardReply])
+def test_a_put_at_a_silent_fallback_does_not_undo_a_later_write(late: type, deletes: bool, operation: int) -> None:
+    cluster = SmallCluster(6)
+    cluster.follow_key(b"k")
+    cluster.world.run(1_000)
+    first, _, last = cluster.others
+    cluster.isolate(*cluster.others)
+    cluster.world.run(5_000)
+
+    def is_late(sender: int, target: int, message: PeerMessage) -> bool:
+        return first in (sender, target) and (bool(cluster.held_back) or isinstance(message, late))
+
+    cluster.holds = is_late
+    assert cluster.put(last, b"k", b"old", operation=operation).done and cluster.held_back
+    assert cluster.put(last, b"k", b"new").done
+    if deletes:
+        cluster.heal()
+        cluster.run_until(lambda: cluster.values(cluster.replicas[0], b"k") == [b"new"], step_ms=100)
+        assert cluster.delete(cluster.replicas[0], b"k", None).done
+    cluster.release_held()
+    cluster.world.run(1_000)
+    cluster.heal()
+    cluster.run_until(lambda: not cluster.hints())
+    assert cluster.values(cluster.replicas[0], b"k", r=3) == ([] if deletes else [b"new"])

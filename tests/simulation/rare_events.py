@@ -354,6 +354,16 @@ def a_write_to_a_large_partition_is_repaired_from_the_journal():
 
 
 @event
+def a_fallback_forwards_a_put_to_an_earlier_one():
+    cluster = with_value(5)
+    cluster.isolate(*cluster.others)
+    cluster.world.run(5_000)
+    cluster.sent.clear()
+    assert cluster.put(cluster.others[1], b"k", b"new").done
+    assert cluster.count_sent(ForwardPut) == 1
+
+
+@event
 def a_node_starts_with_a_wrong_clock():
     cluster = SmallCluster(options=NodeOptions(clock_check_interval_ms=250))
     cluster.kill(3)

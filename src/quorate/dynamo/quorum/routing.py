@@ -4,13 +4,18 @@ A replica of the key coordinates. Any other node forwards the request to a repli
 cannot serve it because it is read-only or bootstrapping. If no replica is reachable, a healthy member coordinates as a
 fallback (§4.6), so w=1 needs only that node. A *strict* request fails instead: only replicas count towards its quorum.
 
+Of the fallbacks, the first usable one coordinates all puts of a key. Two coordinators would keep missing each other's
+writes.
+
 Bad arguments, overload and too few reachable nodes are detected before any write, so those failures mean "not done".
 
 A partition is *held back* while this node's copy, restored from an old state, may contain deleted values.
 """
 
+from itertools import islice, takewhile
 from typing import Final
 
+from quorate.base.admission.limit import PEER
 from quorate.base.failure import Failure
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.get_operation import GetOperation
@@ -27,6 +32,8 @@ STILL_JOINING_ERROR: Final = (
 )
 LEFT: Final = "this node has left the cluster, and cannot reach any replica; use another node"
 """The error of a node that has left the cluster, and cannot forward a request."""
+_FALLBACKS_TRIED_MAX: Final = 2
+"""The second stands in for a first one that is read-only. Each further one would delay every refused write."""
 
 
 class Routing[P: AnyPut]:
@@ -147,10 +154,29 @@ class Routing[P: AnyPut]:
         return bool(self.parts.read_only_mode.no_growth_reason)
 
     def _forward_put(self, put: P) -> None:
-        if put.is_routed:
-            put.reply(self._cannot_serve_failure(put))
+        if not put.is_routed:
+            forward = self._new_forward(put)
+            if not forward.candidates and self._has_only_fallbacks(put):
+                forward.candidates = self._earlier_fallbacks(put)
+                forward.is_own_turn_next = True
+            forward.start(self._put_as_fallback, self.restart_put)
+        elif put.limit.origin == PEER and self._has_only_fallbacks(put):
+            self._put_as_fallback(put)
         else:
-            self._new_forward(put).start(self._put_as_fallback, self.restart_put)
+            put.reply(self._cannot_serve_failure(put))
+
+    def _has_only_fallbacks(self, put: P) -> bool:
+        """True if this node reaches no replica of the key, and fallbacks may serve `put`."""
+        placement = put.placement
+        if placement.coordinates or put.request.strict or put.bucket.is_strict(placement):
+            return False
+        return placement.may_act_as_fallback and not any(map(self.peers.usable, placement.read_replicas))
+
+    def _earlier_fallbacks(self, put: P) -> list[int]:
+        """The usable fallbacks that precede this node. One that reaches a replica refuses the write, as does 0.17.0."""
+        own = self.ports.number
+        earlier = takewhile(lambda one: one != own, put.placement.fallbacks)
+        return list(islice(filter(self.peers.usable, earlier), _FALLBACKS_TRIED_MAX))
 
     def _new_forward(self, put: P) -> ForwardOperation:
         # Always prefer the same replica, so that a client's pipelined puts take effect in the order they were sent.

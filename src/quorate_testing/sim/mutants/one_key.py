@@ -5,9 +5,9 @@ from typing import Final
 from quorate.api.resp import exec_plans
 from quorate.base.steps import Divided
 from quorate.data.transactions import one_key
+from quorate.dynamo.quorum.routing import Routing
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.available.merging import key_transactions
-from quorate.node.available.merging.path import MergingPath
 from quorate.node.available.merging.pending_write import PendingWrite
 from quorate.node.common.writes.key_queues import WaitingChanges
 from quorate.values.crdt import conditions, removals
@@ -73,7 +73,7 @@ def a_condition_needs_no_majority(patches: Patches) -> None:
 
 @mutant("Each fallback coordinates on a side without replicas.", (sides.ACCEPTED_CHECK,), SIDES, WHY_SIDES)
 def each_fallback_coordinates(patches: Patches) -> None:
-    patches.replace(MergingPath, "_earlier_fallbacks", lambda self, put: [])
+    patches.replace(Routing, "_earlier_fallbacks", lambda self, put: [])
 
 
 @mutant("GETSET reports a key as missing after a failed read.", (NOT_MISSING,), PARTITIONED, WHY_THESE_OPTIONS)

@@ -4,8 +4,8 @@ A *race* uses one key on one side. First, the requests that the table refuses th
 clients send the others through different nodes: alone, pipelined and in a MULTI. None of these may fail. At last, all
 clients try to remove the key.
 
-One failure is allowed, in a small share of requests: a plain SET is unknown if a racing command has read and replaced
-its value between its two rounds (`values.plain.second_round`).
+One failure is allowed, on a side with several replicas. Each of them coordinates plain SETs, as in a healthy cluster.
+So a SET is unknown if a racing command replaces its value between its two rounds (`values.plain.second_round`).
 """
 
 from collections.abc import Callable, Coroutine, Iterable
@@ -22,7 +22,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.base.trace import KIND_FAULT, KIND_INVOKE, KIND_RESULT
 from quorate_testing.sim.mixed.operator import Operator
-from quorate_testing.sim.mixed.redis_port import NOT_DONE, UNKNOWN, Words, to_model_reply
+from quorate_testing.sim.mixed.redis_port import NOT_DONE, Words, to_model_reply
 from quorate_testing.sim.model.commands import Error
 from quorate_testing.sim.one_fault.partition_table import DELETE_WITH_CONTEXT, KEY_TYPES, KeyType, Need, is_met
 from quorate_testing.sim.one_fault.run import OneFaultSimulation
@@ -43,7 +43,7 @@ _RACES_PER_SECOND: Final = 4
 _CLIENTS_PER_RACE: Final = 4
 _TURNS_PER_CLIENT: Final = 4
 _KEYS_TRIED: Final = 64
-_OVERTAKEN_SHARE_MAX: Final = 0.01
+_OVERTAKEN_PREFIX: Final = "UNKNOWN the write is stored, but may not have replaced the older values: another client "
 
 
 class Race(NamedTuple):
@@ -65,6 +65,10 @@ class Race(NamedTuple):
         has_enough_hosts = len(self.side) > 1 or self.bucket.startswith("alone")
         return has_enough_hosts and is_met(need, self.replica_count, self.is_written_here)
 
+    @property
+    def has_several_coordinators(self) -> bool:
+        return self.replica_count > 1 and self.bucket != "none"
+
     def select(self, requests: dict[Need, tuple[str, ...]], are_allowed: bool) -> list[str]:
         return [one for need, some in requests.items() if self.allows(need) == are_allowed for one in some]
 
@@ -79,7 +83,7 @@ def _errors_in(replies: Iterable[object]) -> list[object]:
 
 def _is_overtaken_set(words: Words, reply: object) -> bool:
     is_plain_set = words[0] == "SET" and words[3:4] in ((), ("EX",))
-    return is_plain_set and to_model_reply(words, reply) == UNKNOWN
+    return is_plain_set and str(reply).startswith(_OVERTAKEN_PREFIX)
 
 
 class SideSimulation(OneFaultSimulation):
@@ -112,9 +116,6 @@ class SideSimulation(OneFaultSimulation):
             self.cluster.network.block(*pair)
         self._advance_to_change(_SETTLES_MS)
         self._run_all([self._run_race(race, self.cluster.streams.stream("race", at)) for at, race in enumerate(races)])
-        overtaken, right = self._clients.counts["overtaken SET"], self._clients.counts["right"]
-        if overtaken > _OVERTAKEN_SHARE_MAX * right:
-            self._violations.append(Violation(ACCEPTED_CHECK, f"{overtaken} SETs were unknown in {right} requests"))
         for pair in links:  # The check for leaks needs a whole cluster.
             self.cluster.network.unblock(*pair)
 
@@ -182,7 +183,7 @@ class SideSimulation(OneFaultSimulation):
             replies = [(await self._send(number, [words]))[0] for words in commands]
         else:
             replies = await self._send(number, commands if form == "pipelined" else [("MULTI",), *commands, ("EXEC",)])
-        pairs = [] if form == "in MULTI" else zip(commands, replies, strict=True)
+        pairs = zip(commands, replies, strict=True) if race.has_several_coordinators and form != "in MULTI" else []
         overtaken_count = len([words for words, reply in pairs if _is_overtaken_set(words, reply)])
         self._clients.counts["overtaken SET"] += overtaken_count
         if len(_errors_in(replies)) > overtaken_count:

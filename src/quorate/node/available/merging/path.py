@@ -1,15 +1,12 @@
 """The *merging path*: handles writes of counters and collections in always-writable buckets.
 
 All nodes send a key's writes to its first usable replica, even a slow one, which applies them in order. Two
-coordinators would keep missing each other's writes, which leaves replies unknown (`values.crdt.claims`). So on a
-side of a partition that has no replica, they send them to the first usable fallback.
+coordinators would keep missing each other's writes, which leaves replies unknown (`values.crdt.claims`).
 """
 
 from collections.abc import Callable
-from itertools import islice, takewhile
 from typing import Final, TypeGuard
 
-from quorate.base.admission.limit import PEER
 from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.jobs import Put
@@ -22,7 +19,7 @@ from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.key_transactions import KeyTransactions
 from quorate.node.available.merging.operation import ElementOperation
 from quorate.node.available.merging.sender_digests import with_sender_digest
-from quorate.node.available.plain.put import acts_as_fallback, are_out_of_reach, too_few_replicas_failure, witnesses_for
+from quorate.node.available.plain.put import are_out_of_reach, too_few_replicas_failure, witnesses_for
 from quorate.node.available.retries.forwarded import RepeatAfterSilence, may_repeat
 from quorate.node.common.requests.admission import Admission
 from quorate.node.common.requests.forward import RepeatById
@@ -33,9 +30,6 @@ from quorate.values.elements.changes import DELETE
 from quorate.values.leased_writes import takes_data
 from quorate.values.request_parts import uses_hold
 from quorate.values.requests import ChangeElements, FetchAndHold, MergingWrite, WriteEnvelope
-
-_FALLBACKS_TRIED_MAX: Final = 2
-"""The second stands in for a first one that is read-only. Each further one would delay every refused write."""
 
 
 class MergingPath(Path[Put[MergingWrite]]):
@@ -78,22 +72,8 @@ class MergingPath(Path[Put[MergingWrite]]):
         request = put.request
         if type(request) is ChangeElements and request.is_requeue and not put.is_routed:
             run(self.leases.requeuer.put(put.key, request), put.reply)
-        elif put.limit.origin == PEER and self._has_only_fallbacks(put):
-            self._put_as_fallback(put)
         elif not (_is_del(request) and self._combined.delays(put, COUNTING_DELETE)):
             super()._forward_put(put)
-
-    def _has_only_fallbacks(self, put: Put[MergingWrite]) -> bool:
-        """True if this node reaches no replica of the key, and fallbacks may serve `put`."""
-        if put.placement.coordinates or put.request.strict or put.request.origin_node is not None:
-            return False
-        return acts_as_fallback(self.node, put.bucket, put.placement, 1)
-
-    def _earlier_fallbacks(self, put: Put[MergingWrite]) -> list[int]:
-        """The usable fallbacks that precede this node. One that reaches a replica refuses the write, as does 0.17.0."""
-        own = self.ports.number
-        earlier = takewhile(lambda one: one != own, put.placement.fallbacks)
-        return list(islice(filter(self.peers.usable, earlier), _FALLBACKS_TRIED_MAX))
 
     def _new_forward(self, put: Put[MergingWrite]) -> ForwardOperation:
         if type(put.request) is ChangeElements:
@@ -101,9 +81,6 @@ class MergingPath(Path[Put[MergingWrite]]):
         request, others = put.request, self.peers.demoted_last(put.placement.other_read_replicas)
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_steady_order(others)
         targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
-        goes_to_fallbacks = not targets and self._has_only_fallbacks(put)
-        if goes_to_fallbacks:
-            targets = self._earlier_fallbacks(put)
         policy: RepeatById
         if type(request) is ChangeElements and _replaces_key(request) and may_repeat(request):
             policy = RepeatAfterSilence(self.node, put, request)
@@ -112,7 +89,6 @@ class MergingPath(Path[Put[MergingWrite]]):
         else:
             policy = RepeatById(put)
         forward = ForwardOperation(self.parts, put, targets, policy)
-        forward.is_own_turn_next = goes_to_fallbacks
         if put.placement.first_sides:
             forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
         return forward

@@ -52,6 +52,9 @@ class Path[P: Put[WriteRequest]](Routing[P]):
             return False
         return bool(changes_of(request) or value_bytes_of(request)) or is_ordinary(request)
 
+    def _has_only_fallbacks(self, put: P) -> bool:
+        return put.request.origin_node is None and super()._has_only_fallbacks(put)
+
     def _refusal_as_fallback(self, put: P) -> Failure | None:
         """Return the failure for `put` if this node cannot coordinate it as a fallback, and otherwise None."""
         placement, view = put.placement, self.node.view

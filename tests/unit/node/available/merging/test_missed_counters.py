@@ -168,7 +168,7 @@ def test_a_put_at_a_fallback_resets_counters_held_by_another_fallback():
         cluster.cut(home, one)
         cluster.cut(home, other)
     cluster.world.run(5_000)
-    assert isinstance(cluster.put(other, b"k", b"text"), PutResult)
+    assert isinstance(put_at_coordinator(cluster, other, SET_REQUEST), PutResult)
     assert any(message.held for _, _, message in cluster.sent if isinstance(message, Conflict))
     heal_and_repair(cluster)
     assert (run_command(cluster, one, "GET"), most_reset_markers(cluster)) == (b"text", 0)
