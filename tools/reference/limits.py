@@ -49,7 +49,7 @@ _DATA: Final = (
     ("Expired values that a key keeps",
      f"{limits.EXPIRED_STRINGS_MAX} for a string, {limits.EXPIRED_SUMS_MAX:,} for a counter, "
      f"{limits.EXPIRED_SKETCHES_MAX} for a HyperLogLog",
-     "A write that needs more is [refused](../build/keys.md#ttls)."),
+     "A write that needs more is [refused](../start/known-limits.md#speed-and-availability)."),
     ("Hash, list, set or sorted set", f"{limits.MEMBERS_PAGED_MAX:,} elements and {_size(limits.BYTES_PAGED_MAX)}",
      "Limits clients' writes only."),
     ("One write of a collection", f"{limits.ELEMENTS_MAX:,} elements and {_size(limits.ELEMENTS_BYTES_MAX)}",
