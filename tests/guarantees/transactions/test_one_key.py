@@ -237,6 +237,26 @@ def test_a_key_that_expires_before_the_commit_does_not_return_without_a_ttl() ->
     assert client.pipeline(f"GET {KEY}", f"TTL {KEY}") == [b"1", 9]
 
 
+@pytest.mark.every_case
+@pytest.mark.parametrize("commands", [[f"SETNX {KEY} 1"], multi(f"SET {KEY} 0 GET", f"INCR {KEY}")])
+def test_a_commit_that_loses_its_majority_after_the_fetch_is_stored_or_fails(commands: list[Command]) -> None:
+    cluster = Cluster(size=5)
+    client = cluster.client(cluster.others[0])
+    client.call("SET", KEY, 5, "PX", 30)
+    client.send(*commands)
+
+    def cut_off_after_expiry() -> None:
+        cluster.world.run(40)
+        cluster.isolate(cluster.replicas[0], cluster.others[0])
+        cluster.world.run(5)
+
+    cluster.before_commit(client, cut_off_after_expiry)
+    reply = client.reply()
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert client.call("GET", KEY) == (None if str(reply).startswith("UNAVAILABLE") else b"1"), reply
+
+
 def test_a_dead_clients_node_holds_up_the_key_only_briefly() -> None:
     cluster = Cluster()
     client = cluster.client(cluster.replicas[1])

@@ -212,11 +212,17 @@ class _Commit(ElementOperation):
             is_reliable = not (self._lacks_majority and self._has_lease())
             self._hold.confirmed = self._changed_key if is_reliable else None
             self._transactions.hold_and_answer(self._key, self._requests.pop(), self._changed_key, self._hold)
-        elif self._unwitnessed_removals and self._commit.read.expiry_ms is None and self._overwritten is None:
-            # The commands have removed only what they added, so no replica needs to confirm that the key is missing.
+        elif self._has_removed_only_own_additions():
             self._answer_requests(unchanged_result(self._key, found.record))
         else:
             super()._finish_unchanged(bucket, placement, plan, found)
+
+    def _has_removed_only_own_additions(self) -> bool:
+        """True if a commit without a new record needs no replica to confirm that the key is missing. Under a lease, the
+        record may instead be missing because the lease must be renewed first."""
+        if not self._unwitnessed_removals or self._has_lease():
+            return False
+        return self._commit.read.expiry_ms is None and self._overwritten is None
 
     def _go_on_without_majority(self) -> None:
         self._lacks_majority = True
