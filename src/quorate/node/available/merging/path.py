@@ -95,14 +95,16 @@ class MergingPath(Path[Put[MergingWrite]]):
 
     def coordinate_put(self, put: Put[MergingWrite]) -> None:
         node, request, placement = self.node, put.request, put.placement
+        # This check precedes that of locks. A refused write moves on to other fallbacks, which do not have its lock.
+        if not uses_hold(request):
+            witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
+            if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
+                put.reply(too_few_replicas_failure(node, placement))
+                return
         if not self.leases.locks.admit(put):
             return
         if uses_hold(request):
             self._key_transactions.submit(put, request)
-            return
-        witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
-        if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
-            put.reply(too_few_replicas_failure(node, placement))
         elif placement.first_sides and takes_data(request.changes):
             self.leases.first_region.submit(put.key, request, put.w, put.limit, put.reply)
         else:
