@@ -5,13 +5,17 @@ import pytest
 from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX, KIB, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.requests import PutResult
+from quorate.node.queries.indexes.messages import IndexReply
+from quorate.node.queries.listing.messages import ScanReply
 from quorate.values.plain.operations import running_ms, with_forwarded_age
 from quorate.values.requests import PutRequest
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.slow_syncs import slow_down_disks
 from tests.support.clusters.table_cluster import TABLE, TableCluster, item, values
 from tests.support.protocols.cluster_client import session_of
+from tests.support.scenarios.indexed_bucket import until_ready
 
 WRITES = [
     "SET b:#k v",
@@ -117,3 +121,15 @@ def test_the_default_limit_follows_a_slow_quorum_and_returns_to_normal():
     assert limits.limit_ms() > 2 * REQUEST_TIMEOUT_DEFAULT_MS
     cluster.world.run(COMMAND_WAIT_MS_MAX)
     assert limits.limit_ms() == REQUEST_TIMEOUT_DEFAULT_MS
+
+
+@pytest.mark.parametrize("query", ["KV.KEYS b", "KV.QUERY b n EQ 1"])
+def test_a_query_waits_longer_after_slow_quorums(query):
+    cluster = cluster_of("siblings")
+    cluster.call(1, "KV.INDEX CREATE b n n")
+    until_ready(cluster)
+    replies = (WriteReply, ScanReply, IndexReply)
+    cluster.postpones = lambda sender, target, message: 1_200 if target == 1 and isinstance(message, replies) else 0
+    for key in (b"a", b"b"):
+        assert isinstance(cluster.put(1, key, b'{"n": 1}'), PutResult)
+    assert sorted(cluster.call(1, query)[1]) == [b"a", b"b"]

@@ -101,7 +101,7 @@ class LockTable:
 
         That is shortly before `write` would time out, but late enough to give a new transaction time to finish.
         """
-        timeout_ms: int = write.request.timeout_ms or self._node.ports.options.request_timeout_ms
+        timeout_ms = self._node.parts.time_limits.limit_ms(write.request.timeout_ms)
         least_ms = min(since_ms, write.limit.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
         return max(least_ms, write.limit.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
 

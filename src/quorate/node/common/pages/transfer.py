@@ -297,7 +297,7 @@ class PageTransfer(Component):
         # Pages never change, so a non-voting copy serves as well as a voter, and a local read stays in its region.
         copies = [one for one in self._view.placement_of(pages.key).copies if not self._peers.has_stopped(one)]
         sources.sort(key=lambda member: member not in copies)
-        timeout_ms = self._ports.options.request_timeout_ms
+        timeout_ms = self._node.parts.time_limits.limit_ms()
         # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
         ends = len(ids) == 1 and pages.misses <= _MISSES_BEFORE_PREFETCH
         wanted = [*ids, *_neighbour_pages(pages, ids, _MISSES_BEFORE_PREFETCH)]

@@ -79,7 +79,7 @@ class Feeds(Component):
     def _ask_members(self, request: FeedRequest, done: Callable[[Answers], None]) -> None:
         peers, own, cursor = self._peers, self._ports.number, request.cursor
         others = [member for member in self._view.other_numbers if peers.usable(member)]
-        timeout_ms = (request.timeout_ms or self._ports.options.request_timeout_ms) / 2
+        timeout_ms = self._node.parts.time_limits.limit_ms(request.timeout_ms) / 2
         gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), done)
         stored = self._view.bucket_epochs.live(request.bucket)
 

@@ -66,7 +66,7 @@ class IndexLookup(Component):
         if self._view.is_loading(request.bucket):
             return RESTORING
         clock = self._ports.clock
-        limit_ms = request.timeout_ms or self._ports.options.request_timeout_ms
+        limit_ms = self._node.parts.time_limits.limit_ms(request.timeout_ms)
         ends_ms, removed_ms = clock.monotonic_ms() + limit_ms, 0
         if request.age_ms:
             # Also ask for the entries removed in the last `age_ms`, plus the time that a replica may take to answer.

@@ -45,7 +45,7 @@ async def _list_live_page(
         position = "?"  # An invalid position, so that `Listing` reports a malformed cursor.
     elif request.cursor and dot + number != tag:
         return Failure("caller", BUCKET_REPLACED_TEXT)
-    ends_ms = clock.monotonic_ms() + (request.timeout_ms or node.ports.options.request_timeout_ms)
+    ends_ms = clock.monotonic_ms() + node.parts.time_limits.limit_ms(request.timeout_ms)
     stored = request.bucket if request.bucket == ALL_BUCKETS else table.live(request.bucket)
     is_local = request.local and node.local_copies.covers(request.bucket)
     page = await Listing(node, scanner, replace(request, bucket=stored, cursor=position, local=is_local)).page(empty)
