@@ -128,6 +128,10 @@ class LeaseTable:
         self._remove_grant(grant)
         return grant.is_granted
 
+    def has_request(self, key: bytes, mode: int) -> bool:
+        """True if a lease of this `mode` was requested for `key`, and has been neither ended nor forgotten."""
+        return (key, mode) in self._grants_by_key
+
     def needs_take_records(self, granted: Grant, now_ms: float) -> bool:
         """True if a pop or GETDEL under an earlier lease on the key may have an unknown outcome. If `granted` is a
         `WRITE` or `MOVE` lease, this is also True while the key has another `WRITE` lease that was granted and never

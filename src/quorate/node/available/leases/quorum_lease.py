@@ -29,7 +29,7 @@ from quorate.net.messages import ABSENT_DIGEST, NO_PREVIOUS, Status
 from quorate.node.available.leases.messages import LeaseAsk, LeaseEnd, LeaseReply
 from quorate.node.common.context import NodeContext
 from quorate.node.common.peers.pressure import RECHECK_MS
-from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE, Grant, LeaseTable
+from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, MOVE, TAKE, Grant, LeaseTable
 from quorate.replica.retries.deduplication import attempts_in_doubt, siblings_in
 
 HOLD_MAX_MS: Final = 5_000
@@ -168,6 +168,10 @@ class Grantor:
             self._seen_moved_version = node.view.moved_version
             self._lease_table.suspect_all(now_ms)
         return self._lease_table.needs_take_records(granted, now_ms)
+
+    def may_be_locked(self, key: bytes) -> bool:
+        """True if this replica knows of a lock on `key` (`move_locks`)."""
+        return self._lease_table.has_request(key, MOVE)
 
     def digest_of(self, key: bytes) -> int:
         """The digest of this node's record, or `NO_PREVIOUS` if that record cannot count towards a read quorum."""
