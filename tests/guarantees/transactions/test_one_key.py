@@ -392,3 +392,17 @@ def test_a_commit_is_refused_if_its_bucket_has_changed_to_consensus() -> None:
     cluster.before_commit(client, lambda: operator.call("KV.BUCKET", "b", "conflicts=none"))
     reply = client.reply()
     assert operator.call("GET", KEY) == (b"2" if reply == [1, 2] else None)
+
+
+@pytest.mark.parametrize("size", [3, 4])
+@pytest.mark.parametrize("command", [f"SET {KEY} 1 NX", ("EVAL", ADD_ONE, "1", KEY)], ids=["condition", "script"])
+def test_a_transaction_outlives_a_coordinator_that_dies_during_its_fetch(command: Command, size: int) -> None:
+    cluster = Cluster(size=size)
+    client = cluster.client([*cluster.replicas, *cluster.others][-1])
+    cluster.holds = lambda sender, target, message: isinstance(message, ForwardReply)
+    client.send(command)
+    cluster.run_until(lambda: cluster.held_back, step_ms=1)
+    cluster.holds = no_messages
+    cluster.kill(cluster.replicas[0])
+    assert client.reply() in (b"OK", 1)
+    assert client.call("GET", KEY) == b"1"

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from quorate.base import steps
 from quorate.base.failure import Failure
+from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.data.failures import NOT_SERVING, Failed
 from quorate.data.keys import SCRIPTS_NEED, Key, needs_no_conflicts, require_writable
 from quorate.data.session import Operation, Session, raise_if_failure
@@ -127,8 +128,19 @@ class _KeyTransaction(CommitGroup):
         self._attempts.publish_effects(workspace)
         return outcomes
 
+    async def _fetch(self, fetch: FetchAndHold) -> GetResult:
+        """A fetch changes nothing. So if its coordinator is lost while most of the time is left, ask the next one."""
+        clock = self._database.clock
+        half_time_ms = clock.monotonic_ms() + (self._session.left_ms() or REQUEST_TIMEOUT_DEFAULT_MS) / 2
+        try:
+            return await self._session.fetch_and_hold(fetch)
+        except Failed as error:
+            if error.failure.kind != "unknown" or clock.monotonic_ms() >= half_time_ms:
+                raise
+        return await self._session.fetch_and_hold(fetch)
+
     async def _update(self, fetch: FetchAndHold) -> list[object]:
-        found = await _await_read(self._session.fetch_and_hold(fetch))
+        found = await _await_read(self._fetch(fetch))
         hold_ms = fetch.hold_ms
         while True:
             try:
