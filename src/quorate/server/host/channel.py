@@ -5,7 +5,7 @@ The events on a worker's stdout cannot serve here: they are dropped when the pip
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import cast
+from typing import Final, cast
 
 import msgspec
 
@@ -46,6 +46,9 @@ class HostHealth(msgspec.Struct, frozen=True, tag=True):
     """Why the host should get no clients even as a last resort, whatever a single worker could serve."""
     admin_port_fault: str = ""
     """Why the admin port of a shared address is closed."""
+
+
+STARTING: Final = HostHealth("this host is starting", unusable="this host is starting")
 
 
 class ScrapeAsk(msgspec.Struct, frozen=True, tag=True):

@@ -30,7 +30,7 @@ from quorate.interface.reports.server_figures import HostAsk, WorkerReport
 from quorate.net.address import split_address
 from quorate.server.addresses import admin_address
 from quorate.server.cluster.waiting_health import CONNECTIONS_MAX, health_server
-from quorate.server.host.channel import Channel, Heartbeat, HostHealth, LateClient, Notice
+from quorate.server.host.channel import STARTING, Channel, Heartbeat, HostHealth, LateClient, Notice
 from quorate.server.host.client_queue import limit_clients, put_client, take_clients
 from quorate.server.host.health import WorkerHealth, choose_receivers, judge_host
 from quorate.server.host.ledger import HostLedger
@@ -93,7 +93,7 @@ class Gateway:
         """How many connections each port has handed over."""
         self._receivers: list[_Link] = []
         """The workers that get new connections."""
-        self._health = HostHealth("this host is starting")
+        self._health = STARTING
         self._backlog = Backlog(LISTEN_BACKLOG, self._resize_backlogs, call_later)
         self._serving_s = 0
         self._is_stopping = False
@@ -185,6 +185,8 @@ class Gateway:
         self._receivers = [] if self._is_stopping else [self._links[worker.name] for worker in best]
         health = HostHealth("this host is stopping") if self._is_stopping else judge_host(list(self.workers.values()))
         self._open_ports(is_ready=not health.unready)
+        if not all(port.is_open for name, port in self._ports.items() if not name.is_admin):
+            health = replace(health, unusable=health.unusable or health.unready)
         faults = [port.fault for name, port in self._ports.items() if port.fault and not name.is_admin]
         health = HostHealth(faults[0], unusable=faults[0]) if faults else health
         closed = (

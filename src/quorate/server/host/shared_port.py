@@ -34,6 +34,10 @@ class SharedPort:
         self.fault = ""
         """Why the last attempt to listen has failed, or empty."""
 
+    @property
+    def is_open(self) -> bool:
+        return self._listener is not None
+
     def open(self) -> None:
         """Start listening. Safe to call repeatedly."""
         if self._listener is not None:

@@ -19,7 +19,7 @@ from quorate.base.limits import WORKER_SCRAPE_TIMEOUT_S
 from quorate.interface.reports.server_figures import HostAsk, HostReport, HostRequest
 from quorate.interface.store import Store
 from quorate.node.node import Node
-from quorate.server.host.channel import Channel, Heartbeat, HostHealth, LateClient, Notice, Stopping
+from quorate.server.host.channel import STARTING, Channel, Heartbeat, HostHealth, LateClient, Notice, Stopping
 from quorate.server.host.client_queue import take_clients
 from quorate.server.network.client_ports import AcceptedClients
 from quorate.server.network.intake import Intake
@@ -37,7 +37,7 @@ class WorkerLink:
         self._node = node
         self._resp = resp
         self._http = http
-        self._health = HostHealth("this host is starting")
+        self._health = STARTING
         self._channel = Channel(self._on_notice, self._scrape_node)
         self._address = SharedAddress(node, resp.scheduler, self._channel.send)
         self._reporter = WorkerReporter(resp)
