@@ -8,8 +8,8 @@ A full disk does not make a node unready: such a node serves reads and forwards 
 together. Suspected peers do not make it unready either, because under overload every node suspects some peers from time
 to time.
 
-A probe for one bucket asks for less: only that this node can serve that bucket's reads and writes. A load balancer uses
-it as a last resort, when no node is ready.
+A probe for one bucket asks for less: only that this node can read and write some of that bucket's keys. A load balancer
+uses it as a last resort, when no node is ready, and some keys are then better than none.
 """
 
 from collections.abc import Callable, Iterable
@@ -74,7 +74,7 @@ class Readiness(Component):
         return self.fault() or (self._cut_off_text() if self._is_cut_off() else self._catching_up_reason())
 
     def unready_reason_for(self, name: bytes) -> str:
-        """The reason why this node cannot serve the reads and writes of the bucket `name`; empty if it can."""
+        """The reason why this node can read and write no key of the bucket `name`; empty if it can serve some."""
         if fault := self.fault():
             return fault
         bucket = self._view.bucket(name)

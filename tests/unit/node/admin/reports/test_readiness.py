@@ -123,6 +123,15 @@ def test_a_lone_host_is_ready_for_exactly_the_buckets_that_it_serves(names, sett
     assert "read-only" in node.unready_reason(b"b")
 
 
+def test_a_side_that_serves_only_some_keys_of_a_bucket_is_a_last_resort_for_it() -> None:
+    cluster = SmallCluster(size=5)
+    configure_bucket(cluster, conflicts="none", placement="spread")
+    cluster.isolate(1, 2)
+    settle(cluster)
+    assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(12)} == {True, False}
+    assert not cluster.nodes[1].unready_reason(b"b")
+
+
 def test_all_nodes_stay_ready_when_the_cluster_splits_into_two_halves() -> None:
     cluster = SmallCluster(size=6)
     for one in (1, 2, 3):
