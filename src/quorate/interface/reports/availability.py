@@ -42,8 +42,10 @@ def group_quorums(buckets: Mapping[str, BucketProperties]) -> list[BucketQuorum]
 def _buckets_text(names: list[str]) -> str:
     if DEFAULT_BUCKETS in names:
         return DEFAULT_BUCKETS
-    more = len(names) - _NAMES_MAX
-    return ", ".join(names[:_NAMES_MAX]) + (f" and {more} more" if more > 0 else "")
+    if len(names) == 1:
+        return f"bucket {names[0]}"
+    *first, last = names if len(names) <= _NAMES_MAX else [*names[:_NAMES_MAX], f"{len(names) - _NAMES_MAX} more"]
+    return f"buckets {', '.join(first)} and {last}"
 
 
 def effects_on(status: ClusterDocument, reached: list[str], quorums: list[BucketQuorum]) -> list[NetworkEffect]:
@@ -61,7 +63,7 @@ def effects_on(status: ClusterDocument, reached: list[str], quorums: list[Bucket
         verdict = _ALONE if is_alone else _judge(quorum, count(present), count(away))
         buckets.setdefault(verdict, []).append(quorum.buckets)
     return [
-        NetworkEffect(kind, text.format("all buckets" if len(buckets) == 1 else ", ".join(names)))
+        NetworkEffect(kind, text.format("all buckets" if len(buckets) == 1 else " and in ".join(names)))
         for (kind, text), names in buckets.items()
     ]
 

@@ -87,6 +87,15 @@ def test_the_workers_of_a_lone_host_are_no_quorum(properties):
     assert effects([f"h{host}.{worker}" for host in (1, 2, 3) for worker in (1, 2)], 2) == effects(FIVE[:3], 1)
 
 
+@pytest.mark.parametrize(
+    ("names", "listed"), [("c", "bucket c"), ("abc", "buckets a, b and c"), ("abcde", "buckets a, b, c and 2 more")]
+)
+def test_one_sentence_lists_all_buckets_with_the_same_effect(names, listed):
+    buckets = dict.fromkeys(names, BucketProperties(when_alone="accept")) | {"x": BucketProperties(conflicts="none")}
+    effects = status_under(FIVE, apart("n4", "n5"), buckets=buckets)["network"]["sides"][0]["effects"]
+    assert f"in buckets with the defaults and in {listed}, but" in effects[0]["text"]
+
+
 def test_status_adds_up_a_hosts_writes_with_one_copy():
     status = status_under(["h1.1", "h1.2", "h2.1", "h3.1"], apart("h1.1", "h1.2"))
     for member in status["members"][:2]:
