@@ -125,6 +125,8 @@ def test_a_far_host_returns_and_later_takes_its_lead_back(size):
         "SPOP b:s{}",
         "MULTI; INCR b:m{0}; GET b:m{0}; EXEC",
         "EXPIRE b:n{} 99",
+        "SET b:lock{} v NX PX 1500",
+        "SET b:held{} v NX EX 60",
     ],
 )
 def test_a_far_host_coordinates_no_write_of_the_near_hosts(line):

@@ -386,11 +386,13 @@ class ElementOperation(PendingWrite):
 
     def _full_read_quorum(self) -> int:
         """A conditional write reads all reachable replicas, to find puts in flight. Return their number, or 0 for other
-        writes.
+        writes. A demoted peer is not awaited: safety needs only the majority that every leased write reads.
         """
         if not (self._reads_all and self._has_lease()):
             return 0
-        return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).read_replicas))
+        peers = self._node.peers
+        usable = filter(peers.usable, self._node.view.placement_of(self._key).read_replicas)
+        return sum([one == peers.own_number or one not in peers.detector.demoted for one in usable])
 
     def _on_error(self, error: StorageError | CallerError) -> bool:
         """Handle an error from computing the record. Returns True if the remaining requests should try again."""
