@@ -9,6 +9,7 @@ from urllib.parse import quote
 from selenium.common.exceptions import (
     ElementClickInterceptedException,
     ElementNotInteractableException,
+    InvalidArgumentException,
     NoSuchElementException,
     StaleElementReferenceException,
     TimeoutException,
@@ -56,7 +57,12 @@ class Page:
         for _ in range(_LOADS_MAX):
             self.driver.get("about:blank")
             traffic.forget()
-            self.driver.get(f"{self.origin}/ui/#{view}")
+            try:
+                self.driver.get(f"{self.origin}/ui/#{view}")
+            except InvalidArgumentException as error:
+                if "beforeunload" not in str(error):
+                    raise
+                continue  # On a busy machine, Chromium's driver reports the last page's question about a draft late.
             try:
                 self.until(lambda: has_answered() or traffic.has_network_changed, "the node has answered")
             except TimeoutException as error:

@@ -41,11 +41,16 @@ def test_each_key_of_a_batch_call_has_its_own_outcome(with_each_client):
         with pytest.raises(BatchError) as raised:
             await bucket.put_many({"a": 3, "b": 3, "c": bytes(VALUE_BYTES_MAX_DEFAULT + 1), "d": 3}, contexts=seen)
         outcomes = raised.value.outcomes
-        assert [type(outcome) for outcome in outcomes.values()] == [str, ConditionNotMet, CallerError, str]
+        assert [type(outcome) for outcome in outcomes.values()] == [
+            WriteContext,
+            ConditionNotMet,
+            CallerError,
+            WriteContext,
+        ]
         assert outcomes["b"].got.value == 2
         with pytest.raises(BatchError) as raised:
             await bucket.delete_many(["a", "d"], contexts=seen)
-        assert [type(outcome) for outcome in raised.value.outcomes.values()] == [ConditionNotMet, str]
+        assert [type(outcome) for outcome in raised.value.outcomes.values()] == [ConditionNotMet, WriteContext]
         assert [got.value for got in (await bucket.get_many([*"abcd"])).values()] == [3, 2, None, None]
         with pytest.raises(WrongType, match="'b'"):
             _ = (await db.bucket(name, type=str).get_many(["b"]))["b"].value

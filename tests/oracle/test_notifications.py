@@ -16,7 +16,7 @@ from tests.support.protocols.command_examples import SET_UP, other_redis_writes
 REDIS = "redis-server-8"
 pytestmark = [pytest.mark.foreign, pytest.mark.extended, pytest.mark.needs(REDIS)]
 
-COMMANDS = 2_000
+COMMANDS = 3_000
 MAY_PUBLISH_UNCHANGED = {b"LTRIM", b"PFMERGE", b"SETBIT", b"BITFIELD", b"BITOP"}
 """If one of these commands changes nothing, it is acceptable that one server publishes an event and the other does
 not."""

@@ -85,7 +85,8 @@ class TransferScenario:
             else:
                 coordinator.put(request, reply)
 
-        parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "load")}
+        names = ("view", "ports", "peers", "storage", "load", "parts", "pressure")
+        parts = {name: getattr(coordinator, name) for name in names}
         node.transactions()._node = SimpleNamespace(put=put, **parts)
         self.answers = self.send(self.table.multi(self.transfer_commands))
         self.simulation.wait(lambda: bool(kept), "the step is never sent")
