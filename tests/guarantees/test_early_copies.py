@@ -37,7 +37,9 @@ CLEAR = [
 def cluster_after(conflicts, *commands):
     cluster, _ = start(conflicts, 5)
     cluster.follow_key(b"k")
-    session_of(cluster, cluster.replicas[0]).pipeline(*commands)
+    client = session_of(cluster, cluster.replicas[0])
+    for command in commands:  # A pipeline would join INCR and EXPIRE into one write, and the next INCR would read.
+        client.pipeline(command)
     cluster.world.run(10)
     return cluster
 
