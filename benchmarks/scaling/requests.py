@@ -19,13 +19,15 @@ import importlib
 import statistics
 from collections import defaultdict
 from functools import partial
+from math import ceil
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.scaling.hosts import Shape, parse_shapes
-from benchmarks.scaling.simulated_hosts import SimulatedHosts
+from benchmarks.scaling.simulated_hosts import SimulatedHosts, Usage
 from benchmarks.scaling.workloads import SETTLE_MS, WORKLOADS, Application, Workload, by_cluster, load, prepare
 from benchmarks.shared.local_nodes import say, say_table
+from quorate.node.common.health.distance import WATCH_INTERVAL_MS
 
 CLIENTS_PER_NODE = 16
 REQUESTS_PER_CLIENT = 12
@@ -102,13 +104,20 @@ def measure(applications: list[Application], workload: Workload, requests: int, 
     busy = hosts.usage_of(work)
     idle_us = statistics.median(idle.used_us) * busy.duration_s
     used_us = [max(0.0, one - idle_us) / requests for one in busy.used_us]
+    background = idle.messages.total() * busy.duration_s + count_distance_messages(busy, hosts.shape)
     return Cost(
-        messages=max(0.0, busy.messages.total() - idle.messages.total() * busy.duration_s) / requests,
+        messages=max(0.0, busy.messages.total() - background) / requests,
         frames=max(0.0, busy.frames - idle.frames * busy.duration_s) / requests,
         total_us=sum(used_us) / len(applications),
         busiest_us=max(used_us),
         commonest_messages=", ".join(f"{count / requests:.2f} {kind}" for kind, count in busy.messages.most_common(5)),
     )
+
+
+def count_distance_messages(busy: Usage, shape: Shape) -> int:
+    """A node with work pings one host in each interval, however many requests it serves. Further pings count."""
+    pings_max = shape.members * ceil(1000 * busy.duration_s / WATCH_INTERVAL_MS)
+    return min(busy.messages["Probe"], pings_max) + min(busy.messages["ProbeReply"], pings_max)
 
 
 def speed_ups(row: list[Cost]) -> list[float]:
