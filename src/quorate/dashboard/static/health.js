@@ -203,11 +203,7 @@ function ofNode(cluster, member, name) {
   const isExplained = faults.length > 0;
   const isRequested = faults.some((fault) => fault.isRequested);
   if (report.reason && report.state !== "unreachable" && (!isRequested || report.state === "fenced"))
-    add(
-      sicknessLevel(report),
-      `${name} is ${report.state}: ${report.reason}.`,
-      "Read its log.",
-    );
+    add(sicknessLevel(report), `${name} is ${report.state}: ${report.reason}.`, "Read its log.");
   const unready = report.not_ready_because;
   // A bootstrap has its own finding, for the whole host.
   if (unready && !isExplained && !report.reason?.includes(unready) && !unready.includes("partitions are being filled"))
