@@ -63,7 +63,9 @@ class Distance(Component):
         self.round_trip_ms = 0.0
         """The round trip to a majority, in the last comparison that found this host far."""
         self._contrary_results = 0
-        self._work_done: object = None
+        self._requests_seen: object = None
+        self._writes_seen = node.ports.engine.write_count()
+        self._intervals_with_writes = 0
         self._measured_ms = -inf
         self._watches = 0
         node.ports.tasks.add("host-distance", self._check, WATCH_INTERVAL_MS)
@@ -71,7 +73,7 @@ class Distance(Component):
 
     def suspect(self) -> None:
         """Measure at the next check, even if this node is idle."""
-        self._work_done = None
+        self._requests_seen = None
 
     async def _check(self) -> float:
         if not self._contrary_results and not await self._is_comparison_due():
@@ -90,10 +92,16 @@ class Distance(Component):
             return CONFIRMATION_INTERVAL_MS
         return DISTANT_INTERVAL_MS if FAR_MS <= own.elapsed_ms < inf else WATCH_INTERVAL_MS
 
+    def _has_had_work(self) -> bool:
+        """True after requests, or after writes in two intervals in a row. An idle node's upkeep writes now and then."""
+        writes, requests = self._ports.engine.write_count(), self._load.measures.requests()
+        self._intervals_with_writes = 0 if writes == self._writes_seen else self._intervals_with_writes + 1
+        has_had_requests = requests != self._requests_seen
+        self._writes_seen, self._requests_seen = writes, requests
+        return has_had_requests or self._intervals_with_writes > 1
+
     async def _is_comparison_due(self) -> bool:
-        work_done = (self._ports.engine.write_count(), self._load.measures.requests())
-        is_idle = work_done == self._work_done
-        self._work_done = work_done
+        is_idle = not self._has_had_work()
         if self.is_far:
             return not is_idle or await self._has_come_nearer()
         if is_idle or self._view.level < LEVEL_0_18:
