@@ -31,7 +31,9 @@ Facts = dict[str, Any]
 PASSWORD = "a password for old programs"
 
 
-ANNOUNCED_CHANGES: list[str] = []
+ANNOUNCED_CHANGES = [
+    r"(await|call) / type\((context := )?bucket\.(put|delete)\(.*",  # The context is a subclass of `str`.
+]
 """Patterns for the names of the facts whose change the changelog announces. Empty this after a release."""
 SELF_DESCRIBING_KINDS = ("openapi", "exit code")
 """Kinds of fact that count as documented, whatever their names."""
