@@ -40,6 +40,7 @@ class Isolation(NamedTuple):
     """A fault that may leave the host with these `workers` alone. It lasts until the cluster is ready again."""
 
     workers: list[int]
+    began_ms: float
     possible_from_ms: float
     certain_ms: tuple[float, float]
     """The period in which the host must know that it is alone."""
@@ -69,14 +70,14 @@ class Shoppers:
 
     async def _put(self, rng: SeededRng) -> None:
         world, key = self._world, f"key{next(self._numbers)}"
-        number = world.choose_worker(rng)
+        number, sent_ms = world.choose_worker(rng), world.now_ms()
         context = await self._write(number, [("KV.PUT", f"{BUCKET}:{key}", "v")])
         if context is None:
             return
         self.keys.append(f"{BUCKET}:{key}")
         is_marked = (context.decode() if isinstance(context, bytes) else context).endswith(ALONE_SUFFIX)
         self.counts["acknowledged alone"] += is_marked
-        if is_marked and not world.may_be_alone(number):
+        if is_marked and not (world.may_be_alone(number) or world.may_have_reached_lone_host(sent_ms)):
             self.violations.append(Violation(COPIES_CHECK, f"n{number} wrote {key} alone, but could reach a host"))
         elif not is_marked and world.count_hosts_with(key) < 2:
             self.violations.append(Violation(COPIES_CHECK, f"{key} has one copy, and n{number} did not say so"))
@@ -132,7 +133,7 @@ class LastHostSimulation(OneFaultSimulation):
         if hits_others or kind in _NETWORK_FAULTS:
             ends_ms = now_ms if kind in ("loss", "flap") else now_ms + length_ms
             notice_ms = 0 if kind in ("kill", "restart") else _NOTICE_MS_MIN
-            self._isolation = Isolation(workers, now_ms + notice_ms, (now_ms + _NOTICE_MS_MAX, ends_ms))
+            self._isolation = Isolation(workers, now_ms, now_ms + notice_ms, (now_ms + _NOTICE_MS_MAX, ends_ms))
         if hits_others:
             self._faulty = workers = [number for number in self.cluster.machines if number not in workers]
         super()._inject(kind, workers, length_ms)
@@ -178,6 +179,11 @@ class LastHostSimulation(OneFaultSimulation):
     def may_be_alone(self, number: int) -> bool:
         found = self._isolation
         return found is not None and number in found.workers and self.now_ms() >= found.possible_from_ms
+
+    def may_have_reached_lone_host(self, sent_ms: float) -> bool:
+        """True if another node may have forwarded a request to the host before the fault left it alone."""
+        found = self._isolation
+        return found is not None and sent_ms <= found.began_ms and self.now_ms() >= found.possible_from_ms
 
     def must_be_alone(self, number: int, since_ms: float) -> bool:
         found = self._isolation
