@@ -41,6 +41,8 @@ def events_match(command: list[bytes], expected: list[Any], seen: list[Any]) -> 
         expected = list(dict.fromkeys(expected))
     if name != b"XGROUP":  # Redis 8 creates a consumer earlier: even for a read or a claim that finds nothing.
         expected, seen = [[one for one in side if one[0] != b"xgroup-createconsumer"] for side in (expected, seen)]
+    if name == b"HSETEX" and [event for event, _ in expected] == [b"hset", b"hdel", b"del"] and not seen:
+        return True  # Its TTL has passed, and the key was missing. Redis creates and deletes it, which changes nothing.
     return seen == expected or (name in MAY_PUBLISH_UNCHANGED and not (seen and expected))
 
 
