@@ -51,7 +51,7 @@ from benchmarks.availability.peak.patient import USERS
 from benchmarks.availability.peak.point import Peak, Point, Rates, against_best_rate, measure_capacity, measure_peak
 from benchmarks.availability.peak.servers import Layout, Quorate, Servers, start_etcd, start_redis
 from benchmarks.availability.peak.workloads import ALL_STORES, WORKLOADS, prepare
-from benchmarks.other_stores.stores import INSTALL_FOLDER, install
+from benchmarks.other_stores.stores import ETCD_PROGRAM, REDIS_PROGRAM, install
 from benchmarks.shared.local_nodes import say
 
 EXIT_BROKEN_GUARANTEE, EXIT_MISSED_AIM = 1, 3
@@ -164,9 +164,9 @@ def measure_stores(options: argparse.Namespace) -> Iterator[tuple[str, Point]]:
 
 def start_servers(store: str, options: argparse.Namespace, folder: Path, stack: ExitStack, cores: Cores) -> Servers:
     if store == "redis":
-        return start_redis(options.redis or INSTALL_FOLDER / "redis" / "bin" / "redis-server", folder, stack, cores)
+        return start_redis(options.redis or REDIS_PROGRAM, folder, stack, cores)
     if store == "etcd":
-        return start_etcd(options.etcd or INSTALL_FOLDER / "etcd", folder, stack, cores)
+        return start_etcd(options.etcd or ETCD_PROGRAM, folder, stack, cores)
     python = options.baseline if store == "baseline" else options.python
     servers = Quorate(python, Layout(options.bucket, options.workers, options.tls, options.spare), folder, stack, cores)
     if store == "quorate" and options.baseline:

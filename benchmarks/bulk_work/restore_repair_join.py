@@ -83,11 +83,15 @@ def measure(cluster: InstalledCluster, backup: Path, rate: int) -> Iterator[str]
         say(f"{name}: {seconds:.1f} s, processor time {cpu:.1f} s{latency}")
         return f"{seconds:.0f} s"
 
-    yield timed("restore", lambda: cluster.command("restore", str(backup), "--bucket", BUCKET.decode()))
+    yield timed("restore", lambda: restore(cluster, backup))
     cluster.destroy_node("n3")
     yield timed("repair", lambda: refill_third_node(cluster))
     candidate = cluster.start_candidate()
     yield timed("join", lambda: cluster.command("join", candidate, "--yes"))
+
+
+def restore(cluster: InstalledCluster, backup: Path) -> None:
+    cluster.command("restore", str(backup), "--bucket", BUCKET.decode())
 
 
 def refill_third_node(cluster: InstalledCluster) -> None:

@@ -2,15 +2,17 @@
 
     python -m benchmarks.headline.measure [--no-cassandra] [--only requests,queues] [--smoke]
 
-    requests  throughput with 64 requests in flight, and tails at fixed rates, beside etcd, Cassandra and Redis Cluster.
+    requests  throughput with 64 requests in flight, and three minutes' tails, beside etcd, Cassandra and Redis Cluster.
               All stores sync each write. Then all start again without syncs, for the throughput of writes
-    goodput   MGETs from clients that time out, beside one Redis and etcd. Only this part needs root
+    goodput   MGETs and SETs from clients that time out, beside one Redis and etcd. Only this part needs root
     queues    Celery, RQ and BullMQ with `--as-redis`, beside one Redis that syncs each write
     tables    DynamoDB's API with 32 connections, synced and unsynced, beside dynalite, which does not sync
+    restore   a backup of a million keys into three new nodes
 
-The methods are those of `throughput.py`, `latency.py`, `goodput.py`, `job_queues.py` and `dynamodb.py`. The first run
-also installs the peers. That needs Go 1.27, micromamba and npm, and for Cassandra Maven. Cassandra is
-measured once its rates have stopped rising, which takes 5 to 30 minutes for each of its two starts.
+The methods are those of `throughput.py`, `latency.py`, `goodput.py`, `job_queues.py`, `dynamodb.py` and
+`restore_repair_join.py`. The first run also installs the peers. That needs Go 1.27, micromamba and npm, and for
+Cassandra Maven. Cassandra is measured once its rates have stopped rising, which takes 5 to 30 minutes for each of its
+two starts.
 
 It refuses to run uncompiled. It checks that the cores are quiet before and after each part, but cannot notice other
 work during one. Use an optimised Python, such as conda-forge's.

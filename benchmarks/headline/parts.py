@@ -1,10 +1,12 @@
 """Runs each headline benchmark on this checkout and its peers, and turns its results into rows of the tables."""
 
 import asyncio
+import itertools
 import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,6 +18,7 @@ from tests.foreign.job_queues import bullmq_command
 
 from benchmarks.availability import goodput
 from benchmarks.availability.peak.report import describe_shortfall, format_recovery, read_points
+from benchmarks.bulk_work import restore_repair_join
 from benchmarks.headline.figures import Row
 from benchmarks.other_stores import dynamodb, job_queues, latency, stores, throughput
 from benchmarks.other_stores.throughput import Contender
@@ -28,7 +31,9 @@ WRITES = f"Writes a second, {IN_FLIGHT} at a time"
 WORKERS = 3
 TABLE_CLIENTS = 32
 TABLE_OPERATIONS: Final = ("PutItem", "GetItem", "Query", "UpdateItem with SET", "UpdateItem with ADD")
-REDIS_PROGRAM: Final = stores.INSTALL_FOLDER / "redis" / "bin" / "redis-server"
+DYNALITE_VERSION = "4.0.0"
+GOODPUT_REQUESTS: Final = {"mget": "`MGET` of 200 keys", "set": "synced `SET`"}
+RESTORED_VALUE_BYTES = 100
 
 
 class Store(NamedTuple):
@@ -60,21 +65,21 @@ class Effort(NamedTuple):
     rounds: int
     seconds: float
     keys: int
-    rates: tuple[int, ...]
+    tail_rate: int
     """The requests a second at which to measure the tails."""
-    tail_rounds: int
-    """Tails need more rounds than rates do, because one store's p99.9 varies threefold between its turns."""
-    requests: int
+    tail_seconds: float
+    """The length of each store's turn. Short turns miss its flushes and compactions."""
     loads: tuple[float, ...]
     jobs: int
     jobs_at_once: tuple[int, ...]
     """The concurrent jobs of each worker."""
+    restored_keys: int
     java_warm_up_s: float
     """The most seconds of puts, and of gets, for which Cassandra warms up."""
 
 
-FULL: Final = Effort(3, 2, 20_000, (1_000, 4_000), 4, 3_000, (2, 4), 100, (1, 17), 900)
-SMOKE: Final = Effort(1, 0.2, 100, (100,), 1, 20, (2,), 2, (1,), 0)
+FULL: Final = Effort(3, 2, 20_000, 2_000, 180, (2, 4), 100, (1, 17), 1_000_000, 900)
+SMOKE: Final = Effort(1, 0.2, 100, 100, 0.2, (2,), 2, (1,), 1_000, 0)
 
 
 class Run(NamedTuple):
@@ -104,6 +109,7 @@ def measure_requests(run: Run) -> Iterator[Row]:
         return Row(title, {store.contender.title: field(store) for store in run.stores}, is_for_readme=True)
 
     contenders = [store.contender for store in run.stores]
+    yield describe("Version", lambda store: stores.installed_version(store.contender.store))
     yield describe("A write is acknowledged by", lambda store: store.acknowledged_by)
     yield describe("**Each write is synced**, with", lambda store: store.synced_with)
     with _running_clusters(run, is_synced=True) as clusters:
@@ -152,27 +158,23 @@ def _measure_throughput(
 
 
 def _measure_tails(effort: Effort, contenders: list[Contender], clusters: dict[str, stores.Cluster]) -> Iterator[Row]:
+    rate = effort.tail_rate
     options = Namespace(
-        rounds=effort.tail_rounds, seconds=effort.seconds, rates=",".join(map(str, effort.rates)),
-        requests=effort.requests, keys=effort.keys, value_bytes=VALUE_BYTES,
-    )  # fmt: skip
-    curves = latency.without_overload(latency.measure(contenders, clusters, options), effort.tail_rounds)
-    for rate in effort.rates:
-        for name in ("p99", "p99.9"):
-            share = latency.PERCENTILES[name]
-            times_ms = {
-                title: latency.percentile(curve[rate], share) if rate in curve else None
-                for title, curve in curves.items()
-            }
-            is_for_readme = (rate, name) == (effort.rates[0], "p99")
-            yield Row(f"{name} at {rate:,} requests a second, ms", times_ms, is_for_readme)
+        rounds=1, seconds=effort.tail_seconds, rates=str(rate), requests=0, keys=effort.keys, value_bytes=VALUE_BYTES
+    )
+    curves = latency.without_overload(latency.measure(contenders, clusters, options), options.rounds)
+    for name, share in latency.PERCENTILES.items():
+        times_ms = {
+            title: latency.percentile(curve[rate], share) if rate in curve else None for title, curve in curves.items()
+        }
+        yield Row(f"{name} at {rate:,} requests a second, ms", times_ms, is_for_readme=name == "p99.9")
 
 
 def measure_goodput(run: Run) -> Iterator[Row]:
     """Run `goodput.py` in a process of its own, because it pins itself to cores and changes its limits."""
     loads, path = run.effort.loads, run.folder / "goodput.json"
     command = [sys.executable, "-m", goodput.__name__, "--stores=quorate,redis,etcd", "--capacity-max=400"]
-    command += [f"--load={','.join(map(str, loads))}"]
+    command += [f"--workload={','.join(GOODPUT_REQUESTS)}", f"--load={','.join(map(str, loads))}"]
     command += [f"--seconds={2 * run.effort.seconds}", f"--json={path}"]
     with subprocess.Popen(command) as process:
         try:
@@ -184,9 +186,9 @@ def measure_goodput(run: Run) -> Iterator[Row]:
             "The benchmark of goodput has failed, or Quorate has broken a guarantee. See the output above."
         )
     points = read_points(path)
-    for load in loads:
-        at_load = dict(zip((OURS, "One Redis", "etcd"), (one for one in points if one.load == load), strict=True))
-        work = f"Goodput at {load:g} times the capacity"
+    for (workload, request), load in itertools.product(GOODPUT_REQUESTS.items(), loads):
+        at_load = {one.store: one for one in points if (one.workload, one.load) == (workload, load)}
+        work = f"Goodput of {request} at {load:g} times the capacity"
         if short := [f"{name} got only {one.offered:.1f}" for name, one in at_load.items() if describe_shortfall(one)]:
             work += f" ({', '.join(short)})"
         yield Row(work, {name: point.goodput for name, point in at_load.items()})
@@ -197,12 +199,13 @@ def measure_goodput(run: Run) -> Iterator[Row]:
 
 def measure_queues(run: Run) -> Iterator[Row]:
     options = Namespace(jobs=run.effort.jobs, rounds=run.effort.rounds, profile=False)
+    redis = f"One Redis {stores.installed_version('redis')}, `appendfsync always`"
     with tempfile.TemporaryDirectory(prefix="quorate-headline-") as folder, ExitStack() as stack:
         cluster = stack.enter_context(installed_cluster(sys.executable, WORKERS, "--as-redis"))
-        port = stack.enter_context(job_queues.redis_server(Path(folder), str(REDIS_PROGRAM), "always"))
+        port = stack.enter_context(job_queues.redis_server(Path(folder), str(stores.REDIS_PROGRAM), "always"))
         servers = {
             OURS: job_queues.Server(cluster.addresses, cluster.pids),
-            "One Redis, `appendfsync always`": job_queues.Server([f"127.0.0.1:{port}"] * WORKERS, []),
+            redis: job_queues.Server([f"127.0.0.1:{port}"] * WORKERS, []),
         }
         for queue in job_queues.QUEUES:
             for at_once in run.effort.jobs_at_once:
@@ -214,11 +217,12 @@ def measure_queues(run: Run) -> Iterator[Row]:
 def measure_tables(run: Run) -> Iterator[Row]:
     options = Namespace(rounds=run.effort.rounds, seconds=run.effort.seconds / 2)
     requests = dynamodb.requests_by_operation()
+    dynalite = f"dynalite {DYNALITE_VERSION}, one unsynced copy"
     with ExitStack() as stack:
         tables = {
             OURS: dynamodb.start_quorate(sys.executable, stack),
             "Quorate, `durability=os`": dynamodb.start_quorate(sys.executable, stack, "os"),
-            "dynalite, one unsynced copy": dynamodb.start_dynalite(_install_dynalite(), stack),
+            dynalite: dynamodb.start_dynalite(_install_dynalite(), stack),
         }
         for store in tables.values():
             asyncio.run(dynamodb.send_all(store.addresses, [dynamodb.create_table_request("plain")]))
@@ -230,13 +234,26 @@ def measure_tables(run: Run) -> Iterator[Row]:
             yield Row(f"{operation}, a second", rates)
 
 
+def measure_restore(run: Run) -> Iterator[Row]:
+    keys = run.effort.restored_keys
+    with tempfile.TemporaryDirectory(prefix="quorate-headline-") as folder:
+        backup = Path(folder, "backup")
+        restore_repair_join.write_backup(sys.executable, backup, keys, RESTORED_VALUE_BYTES)
+        with installed_cluster(sys.executable) as cluster:
+            began_s = time.monotonic()
+            restore_repair_join.restore(cluster, backup)
+            rate = keys / (time.monotonic() - began_s)
+    yield Row(f"A restore of {keys:,} values of {RESTORED_VALUE_BYTES} bytes, keys a second", {OURS: rate})
+
+
 PARTS: Final[dict[str, Callable[[Run], Iterator[Row]]]] = {
     "requests": measure_requests,
     "goodput": measure_goodput,
     "queues": measure_queues,
     "tables": measure_tables,
+    "restore": measure_restore,
 }
 
 
 def _install_dynalite() -> Path:
-    return install_packages("dynalite@4.0.0", for_node=True) / "node_modules" / "dynalite" / "cli.js"
+    return install_packages(f"dynalite@{DYNALITE_VERSION}", for_node=True) / "node_modules" / "dynalite" / "cli.js"

@@ -14,6 +14,7 @@ advice for new clusters, and differ only where one machine demands it:
 import hashlib
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -24,10 +25,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.shared.local_nodes import QUORATE_COMMAND, free_base_port, running_cluster
+from quorate import __version__
 from quorate.dynamo.ring.buckets import Conflicts
 
 GENERATOR_SOURCES = Path(__file__).parent / "generator"
 INSTALL_FOLDER = Path.home() / ".cache" / "quorate-peers"
+ETCD_PROGRAM = INSTALL_FOLDER / "etcd"
+REDIS_PROGRAM = INSTALL_FOLDER / "redis" / "bin" / "redis-server"
 START_TIMEOUT_S = 300
 Command = list[str | Path]
 REDIS_PACKAGE = "redis-server=8.8.0=h9a70dda_0"
@@ -91,6 +95,18 @@ def install(stores: list[str]) -> None:
         install_cassandra(INSTALL_FOLDER / "cassandra")
 
 
+def installed_version(store: str) -> str:
+    """Return the version of a store that `install` has installed."""
+    if store.startswith("quorate"):
+        return __version__
+    if store == "cassandra":
+        (library,) = (INSTALL_FOLDER / "cassandra").glob("cassandra-all-*.jar")
+        text = library.name
+    else:
+        text = subprocess.check_output([REDIS_PROGRAM if store == "redis" else ETCD_PROGRAM, "--version"], text=True)
+    return str(re.findall(r"\d+\.\d+\.\d+", text)[0])
+
+
 def install_from_conda(folder: Path, package: str) -> None:
     if not folder.exists():
         subprocess.run(["micromamba", "create", "-q", "-y", "-p", folder, "-c", "conda-forge", package], check=True)
@@ -125,7 +141,6 @@ def start_quorate(
 def start_redis(folder: Path, stack: ExitStack, count: int, *, is_synced: bool = True) -> Cluster:
     base = free_base_port(2 * count)
     ports = range(base + 1, base + 1 + 2 * count)
-    programs = INSTALL_FOLDER / "redis" / "bin"
     processes = []
     for port in ports:
         data = folder / str(port)
@@ -133,11 +148,11 @@ def start_redis(folder: Path, stack: ExitStack, count: int, *, is_synced: bool =
         options = f"--port {port} --cluster-port {port + 100} --bind 127.0.0.1 --cluster-enabled yes"
         options += f" --appendonly yes --appendfsync {'always' if is_synced else 'everysec'}"
         options += " --repl-diskless-sync-delay 0"
-        command: Command = [programs / "redis-server", *options.split(), "--save", "", "--dir", data]
+        command: Command = [REDIS_PROGRAM, *options.split(), "--save", "", "--dir", data]
         processes.append(start_process(command, data, stack))
     addresses = [f"127.0.0.1:{port}" for port in ports]
     wait_until(lambda: all(map(accepts_connections, addresses)), processes, folder)
-    client = str(programs / "redis-cli")
+    client = str(REDIS_PROGRAM.with_name("redis-cli"))
     subprocess.run(
         [client, "--cluster", "create", *addresses, "--cluster-replicas", "1", "--cluster-yes"],
         stdout=subprocess.DEVNULL,
@@ -154,7 +169,7 @@ def start_redis(folder: Path, stack: ExitStack, count: int, *, is_synced: bool =
 
 
 def start_etcd(
-    folder: Path, stack: ExitStack, count: int, program: Path = INSTALL_FOLDER / "etcd", *, is_synced: bool = True
+    folder: Path, stack: ExitStack, count: int, program: Path = ETCD_PROGRAM, *, is_synced: bool = True
 ) -> Cluster:
     base = free_base_port(count)
     peers = {f"n{number}": f"http://127.0.0.1:{base + 100 + number}" for number in range(1, count + 1)}

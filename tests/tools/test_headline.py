@@ -93,8 +93,9 @@ def test_the_readmes_table_has_twenty_figures_and_each_row_has_stores_that_sync_
         return {(phase, parts.IN_FLIGHT): rates for phase in contenders[0].phases}
 
     def measure_tails(contenders, clusters, _):
-        return {each.title: {FULL.rates[0]: clusters[each.store]} for each in contenders}
+        return {each.title: {FULL.tail_rate: clusters[each.store]} for each in contenders}
 
+    monkeypatch.setattr(parts.stores, "installed_version", lambda _: "1.0.0")
     monkeypatch.setattr(parts.throughput, "start", start)
     monkeypatch.setattr(parts.throughput, "measure", measure_rates)
     monkeypatch.setattr(parts.throughput, "pin_to_cores", lambda *_, **__: None)
