@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 
 import quorate
+from tests.integration.running_up import UpProcess
+from tests.support.processes.cluster import free_base_port
 from tests.support.project.documents import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -81,6 +83,13 @@ def test_a_package_installs_and_runs(repository, address, package, form):
     run(".venv/bin/python", "app.py", address)
     if package == "quorate":
         run(".venv/bin/python", "-c", SERVER_PROGRAM)
+
+
+def test_the_readmes_uvx_command_starts_a_cluster(repository, tmp_path):
+    [documented] = re.findall(r"`([^`]*\buvx [^`]*) up`", (ROOT / "README.md").read_text())
+    words = documented.replace("URL", repository.as_uri()).replace("uvx", str(UV.with_name("uvx"))).split()
+    with UpProcess(tmp_path / "data", free_base_port(), program=["env", "UV_PYTHON_DOWNLOADS=never", *words]) as up:
+        run(sys.executable, "app.py", up.wait_for("ready")["nodes"]["n1"])
 
 
 @pytest.mark.needs("python3.15")

@@ -10,8 +10,8 @@ from tests.support.processes.cluster import ENVIRONMENT, QUORATE
 class UpProcess(NodeProcess):
     """A running `quorate up --json`."""
 
-    def __init__(self, data: Path, port: int | None, *options: str) -> None:
-        command = [*QUORATE, "up", "--json", "--data", str(data), "--partitions", "16", *options]
+    def __init__(self, data: Path, port: int | None, *options: str, program=QUORATE) -> None:
+        command = [*program, "up", "--json", "--data", str(data), "--partitions", "16", *options]
         command += [] if port is None else ["--port", str(port)]
         super().__init__(command, data.with_suffix(".log"), ENVIRONMENT)
         self.start()
