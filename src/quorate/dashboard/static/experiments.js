@@ -64,7 +64,9 @@ const isUnwell = (report) => report.state !== "up" || report.not_ready_because |
 
 /** A node that returns delivers its hints, and their receivers are not ready meanwhile. */
 const onlyAwaitsHintsFrom = (names, report) =>
-  report.not_ready_because?.includes("is still delivering") &&
+  report.not_ready_because &&
+  !report.partitions_being_filled &&
+  report.awaits_hints_from?.length > 0 &&
   report.awaits_hints_from.every((name) => names.includes(name));
 
 function faultOf(cluster, { name, state }, isOfWalk) {

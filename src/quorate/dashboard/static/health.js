@@ -206,7 +206,7 @@ function ofNode(cluster, member, name) {
     add(sicknessLevel(report), `${name} is ${report.state}: ${report.reason}.`, "Read its log.");
   const unready = report.not_ready_because;
   // A bootstrap has its own finding, for the whole host.
-  if (unready && !isExplained && !report.reason?.includes(unready) && !unready.includes("partitions are being filled"))
+  if (unready && !isExplained && !report.reason?.includes(unready) && !report.partitions_being_filled)
     add("warning", `${name} is not ready: ${unready}.`);
   if (report.cannot_vote_because && !isRequested) add("warning", `${name} cannot vote: ${report.cannot_vote_because}.`);
   if (report.state === "up" && opinion && opinion.state !== "up" && !isExplained)
