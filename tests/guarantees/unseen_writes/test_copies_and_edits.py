@@ -7,7 +7,15 @@ from typing import Any
 
 import pytest
 
-from quorate.api.http.handlers.entry_edits import DeleteEdit, Edit, ExpireEdit, RemoveEdit, SetEdit, _apply_edit
+from quorate.api.http.handlers.entry_edits import (
+    DeleteEdit,
+    Edit,
+    ExpireEdit,
+    RemoveEdit,
+    SaveEdit,
+    SetEdit,
+    _apply_edit,
+)
 from quorate.data.database import Database
 from quorate.data.entries import checked_edits
 from quorate.data.run_command import run_command
@@ -253,6 +261,7 @@ def save_operation(cluster: RedisCluster, number: int, value: bytes) -> Callable
 
 
 @pytest.mark.extended
+@each_always_writable_kind
 @pytest.mark.parametrize("skew_ms", [0, -3_000])
 @pytest.mark.parametrize("creation", ["SET @ 1", "INCR @"])
 @pytest.mark.parametrize(
@@ -260,20 +269,23 @@ def save_operation(cluster: RedisCluster, number: int, value: bytes) -> Callable
     [("SET @ 2", b"2", b"2"), ("KV.DEL @", None, None), ("APPEND @ 2", b"72", b"12"), ("INCR @", b"8", b"2")],
 )
 def test_a_console_save_is_ordered_before_a_racing_write_or_is_refused(
-    creation: str, write: str, saved: bytes | None, refused: bytes | None, skew_ms: int
+    conflicts: str, creation: str, write: str, saved: bytes | None, refused: bytes | None, skew_ms: int
 ) -> None:
-    cluster, found = with_slow_link("conflicts=lww"), set()
+    cluster, found = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.ports[cluster.second].skew_ms = skew_ms
     for number in range(32):
         cluster.call(cluster.first, on_numbered_key(number, creation + "; wait 50"))
         result = start_edit(cluster, cluster.first, 10, save_operation(cluster, number, b"7"))
         race(cluster, (number, cluster.second, on_numbered_key(number, write)))
         found.add((*result, cluster.call(cluster.first, on_numbered_key(number, "GET @"))))
+    if conflicts == "siblings" and saved is None:
+        found.discard((True, b"7"))  # There, a delete spares every concurrent value.
     assert found == {(True, saved), (False, refused)}
 
 
-def test_one_of_two_concurrent_dashboard_saves_wins_and_the_key_keeps_its_ttl() -> None:
-    cluster, found = tagged_cluster("conflicts=lww"), set()
+@each_always_writable_kind
+def test_one_of_two_concurrent_dashboard_saves_wins_and_the_key_keeps_its_ttl(conflicts: str) -> None:
+    cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(10):
         cluster.call(cluster.first, on_numbered_key(number, "SET @ old EX 500"))
         edits = save_operation(cluster, number, b"a"), save_operation(cluster, number, b"b")
@@ -288,8 +300,19 @@ def test_one_of_two_concurrent_dashboard_saves_wins_and_the_key_keeps_its_ttl() 
     assert found == {(True, False, b"a", "text/csv", 100), (False, True, b"b", "text/csv", 100)}
 
 
-def test_the_console_does_not_save_a_string_without_a_majority() -> None:
-    cluster = tagged_cluster("conflicts=lww")
+def test_a_merge_of_siblings_keeps_the_ttl_and_leaves_one_value_if_it_is_repeated() -> None:
+    cluster = tagged_cluster()
+    write_on_both_sides(cluster, [("SET @ old", "SET @ a EX 900", "SET @ b EX 900")])
+    assert len(cluster.get(cluster.first, b"{k}0").siblings) == 2
+    merge = SaveEdit("a and b", context=read_context(cluster, 0))
+    assert [run_edit(cluster, 0, merge) for _ in range(2)] == [True, False]
+    assert [one.value for one in cluster.get(cluster.first, b"{k}0").siblings] == [b"a and b"]
+    assert cluster.call(cluster.first, on_numbered_key(0, "TTL @")) > 0
+
+
+@each_always_writable_kind
+def test_the_console_does_not_save_a_string_without_a_majority(conflicts: str) -> None:
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ old"))
     edit = save_operation(cluster, 0, b"new")
     cluster.part(cluster.first, cluster.fallback)

@@ -66,8 +66,8 @@ export async function get(path, retries = RETRIES_MAX) {
   }
 }
 
-export async function send(method, path, document) {
-  const headers = { "Content-Type": "application/json" };
+export async function send(method, path, document, furtherHeaders = {}) {
+  const headers = { "Content-Type": "application/json", ...furtherHeaders };
   return json(await ask(path, { method, headers, body: JSON.stringify(document) }));
 }
 

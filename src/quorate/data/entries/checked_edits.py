@@ -19,6 +19,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.runner import WatchedKeyChanged, atomically, atomically_if_possible, read_modify_write
 from quorate.data.ttls import string_put
+from quorate.data.typed import conditional_puts
 from quorate.data.typed.json_check import check_json
 from quorate.data.types import elements, expiry, generic
 from quorate.data.types.streams import access
@@ -58,12 +59,8 @@ from quorate.values.versions.contexts import own_expiry_of
 
 
 async def save_string(session: Session, key: Key, value: bytes, content_type: str, seen: Context | None) -> bool:
-    """Replace the values that the context `seen` covers, or create the key if `seen` is None.
-
-    Returns False, and writes nothing, if the key was created, deleted or given another type since the client read it.
-    In `conflicts=none` and `lww` buckets, a value that the client has not seen also prevents the write. In other
-    buckets, that value stays as a sibling.
-    """
+    """Replace the string, counter or siblings that were read with the context `seen`, or create the key if that is
+    None. Returns False, and writes nothing, if any client has written a value or deleted the key since."""
     session.database.check_value(value)
     check_json(value, content_type)
     found = await session.get_before_write(key)
@@ -72,19 +69,18 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     context = found.context if seen is None else seen
     if not is_same_bucket_epoch(context.key_hash, found.context.key_hash):
         return False
-    is_lww = session.store.bucket_properties(key[0]).conflicts == "lww"
-    if is_lww and seen is not None and session.coordinates_edits(key):
+    if len(found.siblings) == 1 and session.coordinates_edits(key):
+        # Unlike a condition, this guard tolerates a change of the TTL, and the new value gets that TTL.
         return await _put_if_unchanged(
-            session, key, COUNTER, seen.clock, (string_with_type(value, content_type), KEEP_EXPIRY_CHANGE)
+            session, key, COUNTER, context.clock, (string_with_type(value, content_type), KEEP_EXPIRY_CHANGE)
         )
     request = string_put(key, value, content_type, own_expiry_of(found.siblings), session.now_ms(), context)
     if session.is_consensus_key(key):
-        request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
-    elif seen is None:
+        condition = IF_ABSENT if seen is None else IF_UNCHANGED
+        return (await session.put(replace(request, context=seen, condition=condition))).done
+    if seen is None:
         return await generic.create(session, request)
-    elif session.coordinates_edits(key):
-        request = replace(request, keeps_expiry=True)
-    return (await session.put(request)).done
+    return (await conditional_puts.put(session, replace(request, condition=IF_UNCHANGED))).done
 
 
 async def delete_key(session: Session, key: Key, seen: Context | None) -> bool:
@@ -267,12 +263,15 @@ async def _change_if(session: Session, key: Key, exists: bool | None, change: Ch
     return await _try_conditional_write(elements.change(session, key, [ONLY_IF_ABSENT, change]))
 
 
-async def change_element(session: Session, key: Key, at: int, seen: bytes, value: bytes | None) -> bool:
-    """Replace a list element, or remove it if `value` is None. Returns False if the index now holds another element."""
+async def change_element(
+    session: Session, key: Key, at: int, seen: bytes, place: bytes | None, value: bytes | None
+) -> bool:
+    """Replace a list element, or remove it if `value` is None. Returns False if the index now holds another element.
+    The `place` of its `browsing.Row` tells it from an equal neighbour."""
 
     async def body(inside: Session) -> bool:
         found = await elements.look(inside, key, LIST, lambda members: members.slice(at, at + 1))
-        if not found or found[0].value != seen:
+        if not found or found[0].value != seen or place not in (None, found[0].name[1:]):
             return False
         change = Change(REMOVE, found[0].name) if value is None else Change(ASSIGN, found[0].name, value)
         await inside.put(ChangeElements(*key, (change,)))

@@ -115,7 +115,7 @@ def test_a_value_without_a_content_type_is_shown_without_one() -> None:
     run(story)
 
 
-@pytest.mark.parametrize("conflicts", ["lww", "none"])
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 def test_a_save_never_replaces_a_newer_value(conflicts: str) -> None:
     async def story(http: Session) -> None:
         http.store.admin.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
@@ -123,6 +123,37 @@ def test_a_save_never_replaces_a_newer_value(conflicts: str) -> None:
         seen = (await http.get(ENTRY_PATH)).json()["context"]
         assert await post_edit(http, action="save", value="eggs", context=seen) == 204
         assert await post_edit(http, action="save", value="tea", context=seen) == 412
+
+    run(story)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+def test_a_save_of_a_counter_is_refused_after_an_increment(conflicts: str) -> None:
+    async def story(http: Session) -> None:
+        async def increment() -> None:
+            assert (await http.post("/v1/buckets/carts/keys/%2E%2E", 1)).status == 200
+
+        http.store.admin.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
+        await increment()
+        seen = (await http.get(ENTRY_PATH)).json()["context"]
+        await increment()
+        assert await post_edit(http, action="save", value="100", context=seen) == 412
+        entry = (await http.get(ENTRY_PATH)).json()
+        assert [one["value"] for one in entry["siblings"]] == ["2"]
+        assert await post_edit(http, action="save", value="100", context=entry["context"]) == 204
+        await increment()
+        assert [one["value"] for one in (await http.get(ENTRY_PATH)).json()["siblings"]] == ["101"]
+
+    run(story)
+
+
+def test_a_repeated_removal_spares_an_equal_element() -> None:
+    async def story(http: Session) -> None:
+        http.store.admin.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
+        await post_edit(http, action="append", type="list", values=["a", "a"])
+        first = (await http.get(ENTRY_PATH)).json()["members"][0]
+        removal = {"action": "element", "index": 0, "id": first["id"], "seen": "a", "value": None}
+        assert [await post_edit(http, **removal) for _ in range(2)] == [204, 412]
 
     run(story)
 

@@ -33,7 +33,8 @@ class _Edit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="
 
 
 class SaveEdit(_Edit, frozen=True, tag="save"):
-    """Replace the values that were read with `context`, and keep the TTL. Without a context, create the key."""
+    """Replace the values that were read with `context`, unless they have changed, and keep the TTL. Without a context,
+    create the key."""
 
     value: Name
     content_type: str = ""
@@ -74,11 +75,12 @@ class AppendEdit(_Edit, frozen=True, tag="append"):
 
 class ElementEdit(_Edit, frozen=True, tag="element"):
     """Replace a list's element, or remove it if `value` is null, provided that the element at `index` still equals
-    `seen`."""
+    `seen`, and has the `id` that it was read with."""
 
     index: Annotated[int, msgspec.Meta(ge=0, le=1 << 40)]
     seen: Name
     value: Name | None
+    id: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{2})+$")] | None = None
 
 
 class ExpireEdit(_Edit, frozen=True, tag="expire"):
@@ -126,7 +128,8 @@ async def _apply_edit(session: Session, key: Key, edit: Edit) -> bool:
             return await checked_edits.save_string(session, key, bytes_of(edit.value), kind, _context_of(edit))
         case ElementEdit():
             value = None if edit.value is None else _validate_value(session, edit.value)
-            return await checked_edits.change_element(session, key, edit.index, bytes_of(edit.seen), value)
+            place = None if edit.id is None else bytes.fromhex(edit.id)
+            return await checked_edits.change_element(session, key, edit.index, bytes_of(edit.seen), place, value)
         case SetEdit():
             return await checked_edits.run_if_existence_matches(
                 session, key, edit.exists, partial(_apply_set_edit, key, edit)

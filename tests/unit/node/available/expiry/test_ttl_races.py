@@ -99,15 +99,15 @@ def test_append_on_an_expired_key_keeps_a_value_persisted_across_a_partition() -
 
 def test_saving_a_value_in_the_console_keeps_a_concurrent_ttl_change() -> None:
     cluster = tagged_cluster()
-    node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
+    node, ports = cluster.nodes[cluster.second], cluster.ports[cluster.second]
     cluster.call(cluster.first, "SET b:{k} a EX 500")
     seen = cluster.get(cluster.first, b"{k}").context
     cluster.part(cluster.first, cluster.fallback)
     session = DataSession(Database(node, ports, ports, lambda: 0.5))
     saving = checked_edits.save_string(session, (b"b", b"{k}"), b"b", "text/csv", seen)
     assert MembershipCluster.call(cluster, lambda reply: run_command(session, saving, reply)) is True
-    assert cluster.call(cluster.first, "TTL b:{k}") == 500
-    cluster.on_both_sides("PERSIST b:{k}", "GET b:{k}")
+    assert cluster.call(cluster.second, "TTL b:{k}") == 500
+    cluster.on_both_sides("GET b:{k}", "PERSIST b:{k}")
     assert [cluster.call(cluster.second, read) for read in ("GET b:{k}", "TTL b:{k}")] == [b"b", -1]
 
 
