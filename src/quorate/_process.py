@@ -23,6 +23,13 @@ def quorate_command(*arguments: str) -> list[str]:
     return python_command("quorate.cli.main", *arguments)
 
 
+def environment_without_settings() -> dict[str, str]:
+    """Return the environment for a child that must not get the settings of another cluster, such as its password."""
+    return {
+        name: value for name, value in os.environ.items() if not name.startswith("QUORATE_") or name == "QUORATE_PURE"
+    }
+
+
 def start_child(process: BaseProcess) -> None:
     """Start a process of `multiprocessing`, which takes no `-P`, so that it imports nothing from the current folder."""
     before = os.environ.get("PYTHONSAFEPATH")

@@ -29,7 +29,7 @@ from urllib.parse import quote
 import msgspec
 
 from quorate import __version__
-from quorate._process import quorate_command
+from quorate._process import environment_without_settings, quorate_command
 from quorate.base.errors import CallerError, QuorateError, StartupError, Unavailable
 from quorate.client import asynchronous, synchronous
 from quorate.client.isolation import ISOLATION
@@ -71,8 +71,7 @@ def _bucket_list(buckets: Iterable[str]) -> list[str]:
 
 def _find_server() -> tuple[list[str], dict[str, str]]:
     """Return the `quorate` command of this version, and its environment. Raises `StartupError`."""
-    # Settings for another cluster, such as its password, must not reach these nodes.
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("QUORATE_") or k == "QUORATE_PURE"}
+    environment = environment_without_settings()
     if find_spec("quorate.cli") is not None:
         return quorate_command(), environment
     path = shutil.which("quorate")

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol
 
-from quorate._process import quorate_command
+from quorate._process import environment_without_settings, quorate_command
 from quorate.base.errors import StartupError
 from quorate.base.members import Member
 from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
@@ -30,9 +30,7 @@ EVENT_TIMEOUT_S = processes.WAIT_S
 PATIENT_TIMEOUT_MS = 10_000
 _COMMANDS_THAT_ANNOUNCE_LOSSES = ("bucket set", "bucket load", "bucket rollback", "restore", "maxmemory")
 QUORATE = quorate_command()
-ENVIRONMENT = {
-    name: value for name, value in os.environ.items() if not name.startswith("QUORATE_") or name == "QUORATE_PURE"
-}
+ENVIRONMENT = environment_without_settings()
 """The environment of processes under test, without the developer's settings for other clusters."""
 
 

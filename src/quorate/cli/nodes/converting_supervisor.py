@@ -5,7 +5,7 @@ import sys
 from contextlib import suppress
 from dataclasses import dataclass
 
-from quorate._process import quorate_command
+from quorate._process import environment_without_settings, quorate_command
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.nodes.supervisor import Supervisor
 
@@ -29,12 +29,10 @@ class ConvertingSupervisor(Supervisor):
 
     async def _convert(self) -> None:
         node = self._running_children()[0].listen["client"]
-        # Settings for another cluster, such as its user, must not reach the command.
-        variables = {k: v for k, v in self.environment.items() if not k.startswith("QUORATE_") or k == "QUORATE_PURE"}
         process = await asyncio.create_subprocess_exec(
             *quorate_command("as-redis", "--node", node, *(["--yes"] if self.yes else [])),
             stdout=sys.stderr if self.as_events else None,
-            env=variables | ({"QUORATE_PASSWORD": self.password} if self.password else {}),
+            env=environment_without_settings() | ({"QUORATE_PASSWORD": self.password} if self.password else {}),
         )
         try:
             self._is_converted = await process.wait() == OK
