@@ -2,9 +2,14 @@
 
 import asyncio
 import math
+import os
+import signal
+import subprocess
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -17,6 +22,7 @@ import quorate.aio
 from quorate import CallerError, Forbidden, WrongType
 from quorate.base.limits import CALLS_IN_FLIGHT_MAX, SOCKETS_PER_NODE_MAX
 from quorate.client import asynchronous_queues
+from quorate.client.calls import exclusive_streams
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS
 from tests.support.processes.local_clusters import three_nodes
 from tests.support.protocols.client_flavours import connected_client
@@ -161,6 +167,91 @@ def test_an_abandoned_pop_takes_nothing(nodes, name, redis, ending) -> None:
             await asyncio.sleep(0)  # The event loop closes the socket.
             redis.rpush(f"{name}:q", "job")
             assert redis.blpop([f"{name}:q"], EVENT_TIMEOUT_S)[1] == b"job"
+
+    asyncio.run(main())
+
+
+def push_until_taken(redis: Redis, key: str) -> None:
+    """Push two items, and hold up the caller's thread until the node has sent one to the pop that waits."""
+    redis.rpush(key, "a", "b")
+    deadline_s = time.monotonic() + EVENT_TIMEOUT_S
+    while redis.llen(key) == 2 or any("b" in one["flags"] for one in redis.client_list()):
+        assert time.monotonic() < deadline_s
+
+
+@pytest.mark.parametrize("back", [False, True])
+@pytest.mark.parametrize("cancellations", [1, 2])
+def test_a_pop_that_is_cancelled_while_its_item_is_under_way_puts_it_back(
+    nodes, name, redis, back, cancellations
+) -> None:
+    async def main() -> None:
+        async with quorate.aio.connect(nodes.address, timeout_ms=PATIENT_TIMEOUT_MS) as db:
+            pop = asyncio.create_task(db.bucket(name).list("q").pop(math.inf, back=back))
+            await wait_for_blocked(redis, 1)
+            push_until_taken(redis, f"{name}:q")
+            pop.cancel()
+            if cancellations == 2:  # AnyIO cancels each further wait too.
+                await asyncio.sleep(0)
+                pop.cancel()
+        await asyncio.wait([pop])
+        assert pop.cancelled()
+
+    asyncio.run(main())
+    assert redis.lrange(f"{name}:q", 0, -1) == [b"a", b"b"]
+
+
+def test_a_pop_that_is_interrupted_while_its_item_is_under_way_puts_it_back(nodes, name, redis) -> None:
+    def interrupt(*_: object) -> None:
+        push_until_taken(redis, f"{name}:q")
+        raise KeyboardInterrupt
+
+    interrupt_waiting_pop(nodes.client.bucket(name).list("q"), redis, interrupt)
+    assert redis.lrange(f"{name}:q", 0, -1) == [b"a", b"b"]
+
+
+def test_an_interrupted_pop_ends_although_a_child_process_holds_its_socket(nodes, name, redis, monkeypatch) -> None:
+    monkeypatch.setattr(asynchronous_queues, "_BLOCK_MS_MAX", 600_000)
+
+    def interrupt(*_: object) -> None:
+        inherited = [one.fileno() for node in db._calls._session.exclusive._lent for one in node._sockets]
+        children.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=inherited))
+        raise KeyboardInterrupt
+
+    with nodes.connect() as db, ExitStack() as children:
+        interrupt_waiting_pop(db.bucket(name).list("q"), redis, interrupt)
+        asyncio.run(wait_for_blocked(redis, 0))
+
+
+def interrupt_waiting_pop(queue: Any, redis: Redis, handler: Callable[..., None]) -> None:
+    def send_signal() -> None:
+        asyncio.run(wait_for_blocked(redis, 1))
+        os.kill(os.getpid(), signal.SIGUSR1)
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with ThreadPoolExecutor(1) as thread, pytest.raises(KeyboardInterrupt):
+            thread.submit(send_signal)
+            queue.pop(EVENT_TIMEOUT_S)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+def test_pops_beyond_the_limit_of_waiting_calls_keep_their_timeouts(nodes, name, redis, monkeypatch) -> None:
+    monkeypatch.setattr(exclusive_streams, "BLOCKED_CALLS_MAX", 1)
+    monkeypatch.setattr(asynchronous_queues, "_BLOCK_MS_MAX", 600_000)
+    monkeypatch.setattr(asynchronous_queues, "_POLL_INTERVAL_S", 0.02)
+
+    async def main() -> None:
+        async with quorate.aio.connect(nodes.address, timeout_ms=PATIENT_TIMEOUT_MS) as db:
+            idle, busy = db.bucket(name).list("idle"), db.bucket(name).list("busy")
+            first = asyncio.create_task(idle.pop(math.inf))
+            await wait_for_blocked(redis, 1)
+            second = asyncio.create_task(busy.pop(math.inf))
+            async with asyncio.timeout(EVENT_TIMEOUT_S):
+                assert await busy.pop(0.05) is None
+                await asyncio.gather(busy.push("job"), second)
+            await idle.push("end")
+            assert ((await first).value, second.result().value) == ("end", "job")
 
     asyncio.run(main())
 

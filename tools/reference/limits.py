@@ -119,6 +119,7 @@ _CONNECTIONS: Final = (
     ("Synchronous Python client", f"{limits.SOCKETS_PER_NODE_MAX} connections per node", "One call on each."),
     ("Asynchronous Python client", f"{limits.CALLS_IN_FLIGHT_MAX} calls in flight",
      f"{limits.CALLS_WAITING_MAX:,} more can wait. Further calls are refused."),
+    ("Its pops and stream reads that wait", f"{limits.BLOCKED_CALLS_MAX} at nodes", "Further ones poll every second."),
     ("Pops that wait", "One connection each",
      f"An asynchronous Python client has up to {BLOCKED_CALLS_MAX}. Further ones queue, beyond their `timeout`."),
     ("Large calls of a Python client", f"{_size(WINDOW_BYTES)} in flight",

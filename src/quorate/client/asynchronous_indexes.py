@@ -22,6 +22,7 @@ from quorate.base.numbers import number_of
 from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.fields.model_fields import ABSENT, value_at
 from quorate.client.index_checks import nothing_indexed_warning
+from quorate.client.log import log_warning
 from quorate.client.options import NotGiven
 from quorate.client.typed import TypedCodec, index_type_of, typed_codec_in
 from quorate.client.values import Codec, Got, got_of_reply
@@ -108,7 +109,7 @@ class Index:
     async def _warn_if_nothing_is_indexed(self, field: str) -> None:
         with suppress(QuorateError):  # The index has been created.
             if await self._keys_unless_any_is_indexed(1):
-                _warn(nothing_indexed_warning(self._name, field))
+                log_warning(nothing_indexed_warning(self._name, field))
 
     async def _keys_unless_any_is_indexed(self, limit: int) -> list[str]:
         """Return up to `limit` of the bucket's keys if the index is empty, and otherwise none."""
@@ -128,7 +129,7 @@ class Index:
                 field, documents = (await self.status())["field"], await self._read_documents(keys)
                 if any(_holds_objects(value_at(one, tuple(field.split(".")))) for one in documents):
                     self._calls.index_checks.end(check)
-                    _warn(nothing_indexed_warning(self._name, field))
+                    log_warning(nothing_indexed_warning(self._name, field))
 
     async def _find_stored_name(self, typed: TypedCodec, path: str) -> str:
         """Return the spelling of the field `path` that this index has already, or else the bucket's values have."""
@@ -304,12 +305,6 @@ async def paged[T](read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit
 def _holds_objects(field: object) -> bool:
     elements = field if isinstance(field, list) else [field]
     return any(isinstance(one, list | dict) for one in elements)
-
-
-def _warn(message: str) -> None:
-    import logging  # noqa: PLC0415 (a short program should not wait for this import)
-
-    logging.getLogger("quorate.client").warning("%s", message)
 
 
 def _meaning_of(bounds: list[Value]) -> bytes:

@@ -23,15 +23,18 @@ from quorate.base.keyspace import slot_of_name
 from quorate.base.ranges import COUNT_MAX
 from quorate.base.reply_codes import ReplyCode
 from quorate.client.asynchronous_collections import TypedKey, decode_field, encode_field_value, encode_member
+from quorate.client.log import log_warning
 from quorate.client.values import Codec
 from quorate.client.wire.commands import Key, key_text
-from quorate.client.wire.protocol import Command, Safety, encode
+from quorate.client.wire.protocol import Command, ListPop, Safety, encode
 
 _VALUE_FIELD: Final = b"value"
 _START_ID: Final = "0-0"
 _NOW: Final = "now"
 _BLOCK_MS_MAX: Final = 5_000
 """A longer wait takes several commands, so that the client notices a node that has stopped responding."""
+_POLL_INTERVAL_S: Final = 1.0
+"""How often a call asks again while the client has no connection on which it could wait."""
 
 
 class Item[Value = Any]:
@@ -76,9 +79,13 @@ class _Queue(TypedKey):
         deadline_s = monotonic() + _check_seconds("timeout", timeout)
         while True:
             wait_ms = ceil(min(_BLOCK_MS_MAX, max(0.0, deadline_s - monotonic()) * 1000))
+            if wait_ms and not self._calls.can_wait():
+                wait_ms = 0
             result = await self._run_command(build(wait_ms), convert, wait_ms=wait_ms)
-            if result or monotonic() >= deadline_s:
+            if result or (left_s := deadline_s - monotonic()) <= 0:
                 return result
+            if not wait_ms:
+                await self._calls.sleep(min(_POLL_INTERVAL_S, left_s))
 
 
 class List[Value = Any](_Queue):
@@ -99,15 +106,16 @@ class List[Value = Any](_Queue):
         """Remove and return the first item, or with `back` the last. If the list is empty, wait up to `timeout` seconds
         for an item, and then return None.
 
-        The item is lost if your process crashes, and may be lost after `OutcomeUnknown` or a cancellation. `move` loses
-        none.
+        A pop that is cancelled or interrupted while it waits puts its item back. The item is lost if your process
+        crashes, and may be lost after `OutcomeUnknown`. `move` loses none.
         """
         verb = "RPOP" if back else "LPOP"
+        requeue = partial(self._requeue, push_verb(not back))
 
         def build(wait_ms: int) -> Command:
             if wait_ms:
-                return self._build_pop(f"B{verb}", _encode_wait(wait_ms), expects=list)
-            return self._build_pop(verb)
+                return ListPop(self._build_pop(f"B{verb}", _encode_wait(wait_ms), expects=list), requeue)
+            return ListPop(self._build_pop(verb), requeue)
 
         return await self._take(build, self._item_of, timeout)
 
@@ -116,7 +124,7 @@ class List[Value = Any](_Queue):
     ) -> Item[Value] | None:
         """Like `pop`, but push the item onto the list `to` in the same write. `front` works as in `push`.
 
-        After `OutcomeUnknown`, an item may have moved: look for it in `to`.
+        After `OutcomeUnknown` or a cancellation, an item may have moved: look for it in `to`.
         """
         if not isinstance(to, List) or to._calls is not self._calls:
             raise CallerError("an item can move only to a list of the same client, such as bucket.list(key)")
@@ -157,9 +165,14 @@ class List[Value = Any](_Queue):
         return self._build_command(verb, *arguments, expects=expects, also=NoneType, safety=Safety.ONCE)
 
     def _item_of(self, reply: bytes | list[bytes] | None) -> Item[Value] | None:
-        if isinstance(reply, list):
-            _, reply = reply  # A blocking pop also returns the key.
-        return None if reply is None else Item(reply, self._codec)
+        return None if reply is None else Item(_popped_data(reply), self._codec)
+
+    async def _requeue(self, verb: str, reply: bytes | list[bytes]) -> None:
+        try:
+            await self._run_command(self._build_command(verb, _popped_data(reply), safety=Safety.ONCE), int)
+        except QuorateError as error:
+            # Raising the error would hide the cancellation.
+            log_warning(f"could not put back the item of an interrupted pop from {self!r}: {error}")
 
 
 class Stream[Value = Any](_Queue):
@@ -301,6 +314,12 @@ def encode_entry(codec: Codec | None, value: object, max_size: int | None) -> li
     """Return the arguments of XADD that follow its key."""
     trim = [] if max_size is None else [b"MAXLEN", _encode_count("max_size", max_size, 1)]
     return [*trim, b"*", _VALUE_FIELD, encode_field_value(codec, value)]
+
+
+def _popped_data(reply: bytes | list[bytes]) -> bytes:
+    if isinstance(reply, list):
+        _, reply = reply  # A blocking pop also returns the key.
+    return reply
 
 
 def _data_of(fields: list[bytes]) -> bytes:

@@ -42,6 +42,9 @@ class Calls(Protocol):
         """Like `execute`, on a connection that carries no other command (`exclusive`). The node may wait for `wait_ms`
         beyond the client's time limit."""
 
+    def can_wait(self) -> bool:
+        """True if a connection is free for one more command that waits at its node."""
+
     def with_own_connections(self) -> Calls:
         """Return a new `Calls` with its own connections and latency estimates, for long polls. The caller closes it."""
 

@@ -79,6 +79,10 @@ class Session:
     def handshake(self) -> Handshake:
         return Handshake(self._password, self.router.cluster_id, self._tls)
 
+    def check_open(self) -> None:
+        if self.closed:
+            raise CallerError("the client is closed; connect again")
+
     def wake_housekeeping(self) -> None:
         self._housekeeping_wake_up.set()
         if self._housekeeper is None or self._housekeeper.done():
@@ -105,8 +109,7 @@ class Session:
 
     async def execute(self, command: Command, bucket: bytes, total_ms: float, place: Place | None = None) -> Reply:
         """Run `command` with retries. `place` is set once the window has admitted a large call."""
-        if self.closed:
-            raise CallerError("the client is closed; connect again")
+        self.check_open()
         traffic = self.traffic
         is_crowded = len(traffic.queue.calls) > 0 or traffic.in_flight >= CALLS_IN_FLIGHT_MAX
         waited = is_crowded and place is None and command.size_bytes <= LARGE_BYTES
@@ -501,18 +504,36 @@ class AsyncCalls:
 
     async def close(self) -> None:
         """Close all connections. Calls in progress fail as if their connections were lost."""
-        ending = self._session_of_running_loop().close()
+        current = self._session_of_running_loop()
+        try:
+            await current.exclusive.finish_withdrawals(self.timeout_ms)
+        except BaseException:
+            self._close_sessions(current)
+            raise
+        if (ending := self._close_sessions(current)) is not None:
+            # Wait without raising: an error of the housekeeping task is irrelevant to the caller of `close`.
+            await asyncio.wait([ending])
+
+    def _close_sessions(self, current: Session) -> asyncio.Task[None] | None:
+        ending = current.close()
         for loop, session in list(self._sessions.items()):
             session.closed = True
             if not session.traffic.inherited:
                 with contextlib.suppress(RuntimeError):  # That session's event loop is already closed.
                     loop.call_soon_threadsafe(session.close)
-        if ending is not None:
-            # Wait without raising: an error of the housekeeping task is irrelevant to the caller of `close`.
-            await asyncio.wait([ending])
+        return ending
 
     def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Awaitable[Reply]:
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        return self._begin_call(command, timeout_ms).execute(command, bucket, total_ms)
+
+    def execute_exclusively(self, command: Command, bucket: bytes, wait_ms: float) -> Awaitable[Reply]:
+        session = self._begin_call(command, None)
+        session.check_open()
+        return session.exclusive.run(session, command, bucket, self.timeout_ms, wait_ms)
+
+    def _begin_call(self, command: Command, timeout_ms: float | None) -> Session:
+        """Return the session that runs `command`. Raises `CallerError` if the caller may not send it."""
         command.is_limit_default = timeout_ms is None and self._given_timeout_ms is None
         session = self._session
         if session.traffic.loop is not asyncio.get_running_loop() or session.traffic.inherited:
@@ -521,18 +542,10 @@ class AsyncCalls:
             ISOLATION.check(session.router.ring)
         if command.safety is not Safety.READ:
             refuse_write_in_transaction()
-        return session.execute(command, bucket, total_ms)
+        return session
 
-    def execute_exclusively(self, command: Command, bucket: bytes, wait_ms: float) -> Awaitable[Reply]:
-        session = self._session_of_running_loop()
-        if session.closed:
-            raise CallerError("the client is closed; connect again")
-        if ISOLATION.holders:
-            ISOLATION.check(session.router.ring)
-        if command.safety is not Safety.READ:
-            refuse_write_in_transaction()
-        command.is_limit_default = self._given_timeout_ms is None
-        return session.exclusive.run(session, command, bucket, self.timeout_ms, wait_ms)
+    def can_wait(self) -> bool:
+        return self._session_of_running_loop().exclusive.can_wait()
 
     def level(self) -> int:
         return self._session.router.level

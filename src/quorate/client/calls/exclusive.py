@@ -13,6 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
+from quorate.base.limits import BLOCKED_CALLS_MAX
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
 from quorate.client.policy.retries import Operation, RetryBudget
@@ -20,8 +21,6 @@ from quorate.client.policy.routing import Node, Router
 from quorate.client.policy.window import CLOSED
 from quorate.client.wire.protocol import AttemptFailure, Command, Reply
 
-BLOCKED_CALLS_MAX: Final = 256
-"""How many calls of an asynchronous client can wait at nodes at the same time."""
 _SPARES_MAX: Final = BLOCKED_CALLS_MAX
 
 

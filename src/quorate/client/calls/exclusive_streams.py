@@ -2,6 +2,9 @@
 
 One `gather` can start thousands of pops, so calls wait in turn for a connection. Those that block have a separate
 limit, and never delay the others.
+
+A task can be cancelled while its item is under way. So a cancelled pop keeps its connection until the node has ended
+the pop, and pushes the item back if one arrives.
 """
 
 from __future__ import annotations
@@ -10,15 +13,22 @@ import asyncio
 from collections.abc import Callable
 
 from quorate.base.errors import Unavailable
-from quorate.base.limits import CALL_WAITING_MAX_MS, SOCKETS_PER_NODE_MAX, TLS_PATIENCE_MS
-from quorate.client.calls.exclusive import BLOCKED_CALLS_MAX, ExclusiveConnections, OwnerSession
+from quorate.base.limits import (
+    BLOCKED_CALLS_MAX,
+    CALL_WAITING_MAX_MS,
+    SOCKETS_PER_NODE_MAX,
+    TLS_PATIENCE_MS,
+    WITHDRAWAL_WAIT_MS,
+)
+from quorate.client.calls.exclusive import ExclusiveConnections, OwnerSession
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.liveness import LivenessChecks
 from quorate.client.connections.opening import open_connection
-from quorate.client.connections.streams import StreamNode, Traffic, now_ms
+from quorate.client.connections.reset import withdraw_pop
+from quorate.client.connections.streams import Connection, StreamNode, Traffic, now_ms
 from quorate.client.policy.retries import RetryBudget, awaits_live_node
 from quorate.client.policy.window import CLOSED
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, ListPop, Reply
 
 
 class ExclusiveStreams(ExclusiveConnections[StreamNode]):
@@ -29,6 +39,10 @@ class ExclusiveStreams(ExclusiveConnections[StreamNode]):
         self._liveness = LivenessChecks(self._traffic, new_handshake)
         self._blocking_slots = asyncio.Semaphore(BLOCKED_CALLS_MAX)
         self._nonblocking_slots = asyncio.Semaphore(SOCKETS_PER_NODE_MAX)
+        self._withdrawals: set[asyncio.Task[None]] = set()
+
+    def can_wait(self) -> bool:
+        return not self._blocking_slots.locked()
 
     async def run(
         self, session: OwnerSession[StreamNode], command: Command, bucket: bytes, total_ms: float, wait_ms: float
@@ -69,8 +83,27 @@ class ExclusiveStreams(ExclusiveConnections[StreamNode]):
             return AttemptFailure(FailureKind.NOT_SENT, "connecting used up the time limit")
         connection, payload = private.connections[0], command.payload(reply_ms, now)
         if awaits_live_node(command):
-            return await self._liveness.send(connection, payload, reply_ms, now)
-        return await connection.send(payload, reply_ms, now)
+            answer = self._liveness.send(connection, payload, reply_ms, now)
+        else:
+            answer = connection.send(payload, reply_ms, now)
+        if not isinstance(command, ListPop):
+            return await answer
+        try:
+            return await asyncio.shield(answer)
+        except asyncio.CancelledError:
+            private.renew()  # The connection now stays open until `answer` is done.
+            withdrawal = asyncio.create_task(_withdraw(command, connection, answer))
+            self._withdrawals.add(withdrawal)
+            withdrawal.add_done_callback(self._withdrawals.discard)
+            await asyncio.wait([withdrawal], timeout=WITHDRAWAL_WAIT_MS / 1000)
+            raise
+
+    async def finish_withdrawals(self, timeout_ms: float) -> None:
+        """Wait until the cancelled pops have pushed their items back."""
+        if self._lent:
+            await asyncio.sleep(0)  # A task that has just been cancelled has yet to run.
+        if self._withdrawals:
+            await asyncio.wait(self._withdrawals, timeout=timeout_ms / 1000)
 
     def _disconnect(self, private: StreamNode) -> None:
         for connection in list(private.connections):
@@ -82,3 +115,10 @@ class ExclusiveStreams(ExclusiveConnections[StreamNode]):
         for connection in list(self._traffic.connections):
             connection.abort(FailureKind.LOST, CLOSED)
         self._traffic.forget()
+
+
+async def _withdraw(pop: ListPop, connection: Connection, answer: asyncio.Future[Reply]) -> None:
+    if not answer.done():
+        withdraw_pop(connection.fileno())
+    pop.late_reply = await answer
+    await pop.undo()

@@ -39,7 +39,7 @@ from quorate.client.policy.routing import Router
 from quorate.client.policy.window import CLOSED, ByteWindow, Place
 from quorate.client.running_transaction import refuse_write_in_transaction
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import LARGE_BYTES, AttemptFailure, Command, FailureKind, Reply, Safety
+from quorate.client.wire.protocol import LARGE_BYTES, AttemptFailure, Command, FailureKind, ListPop, Reply, Safety
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -290,22 +290,20 @@ class SyncCalls:
         return self.run(command, bucket, timeout_ms)
 
     async def execute_exclusively(self, command: Command, bucket: bytes, wait_ms: float) -> Reply:
-        if not wait_ms:  # Each of the usual connections carries one call too.
-            return self.run(command, bucket, None)
-        session = self._own_session()
-        if session.closed:
-            raise CallerError("the client is closed; connect again")
-        if ISOLATION.holders:
-            ISOLATION.check(session.router.ring)
-        if command.safety is not Safety.READ:
-            refuse_write_in_transaction()
-        command.is_limit_default = self._given_timeout_ms is None
-        return await session.exclusive.run(session, command, bucket, self.timeout_ms, wait_ms)
+        try:
+            if not wait_ms:  # Each of the usual connections carries one call too.
+                return self.run(command, bucket, None)
+            session = self._begin_call(command, None)
+            return await session.exclusive.run(session, command, bucket, self.timeout_ms, wait_ms)
+        finally:
+            if isinstance(command, ListPop):
+                await command.undo()
 
-    def run(self, command: Command, bucket: bytes, timeout_ms: float | None, place: Place | None = None) -> Reply:
-        """Run `command` with retries, and return its reply. This is `execute` without the coroutine. `place` is set
-        once the window has admitted a large call."""
-        total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+    def can_wait(self) -> bool:
+        return True
+
+    def _begin_call(self, command: Command, timeout_ms: float | None) -> Session:
+        """Return the session that runs `command`. Raises `CallerError` if the caller may not send it."""
         session = self._session
         if session.process != getpid():
             session = self._own_session()
@@ -316,6 +314,13 @@ class SyncCalls:
         if command.safety is not Safety.READ:
             refuse_write_in_transaction()
         command.is_limit_default = timeout_ms is None and self._given_timeout_ms is None
+        return session
+
+    def run(self, command: Command, bucket: bytes, timeout_ms: float | None, place: Place | None = None) -> Reply:
+        """Run `command` with retries, and return its reply. This is `execute` without the coroutine. `place` is set
+        once the window has admitted a large call."""
+        total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
+        session = self._begin_call(command, timeout_ms)
         window = session.window
         # This repeats `is_large`, to spare each small call a function call.
         if place is None and (

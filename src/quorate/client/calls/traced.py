@@ -36,6 +36,7 @@ class TracedCalls:
         self.timeout_ms = calls.timeout_ms
         self.indexed_fields = calls.indexed_fields
         self.level = calls.level
+        self.can_wait = calls.can_wait
         self.index_checks = calls.index_checks
         self.start, self.close, self.sleep = calls.start, calls.close, calls.sleep
         self.with_own_connections = calls.with_own_connections

@@ -34,11 +34,12 @@ from quorate.base.limits import (
     REPLY_BYTES_MAX,
     REQUEST_TIMEOUT_DEFAULT_MS,
     SOCKETS_PER_NODE_MAX,
+    WITHDRAWAL_WAIT_MS,
 )
 from quorate.client.connections.dns import Address, literal_address, look_up, share_ms
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.interruptible import receive
-from quorate.client.connections.reset import reset_on_close
+from quorate.client.connections.reset import reset_on_close, withdraw_pop
 from quorate.client.policy.retries import awaits_live_node, liveness_check_ms
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
@@ -46,6 +47,7 @@ from quorate.client.wire.protocol import (
     AttemptFailure,
     Command,
     FailureKind,
+    ListPop,
     Reply,
     describe_invalid_reply,
     refused_as_late,
@@ -220,7 +222,7 @@ class SocketNode(Node):
             if isinstance(reply, AttemptFailure) and awaits_live_node(command):
                 reply = self._await_late_reply(connection, reply, new_handshake, now + COMMAND_WAIT_MS_MAX)
         except BaseException:
-            self._reset_socket(connection.socket)
+            self._abandon_exchange(connection, command)
             self._on_interrupt(now)
             raise
         command.reply_bytes = connection.reply_bytes
@@ -231,6 +233,14 @@ class SocketNode(Node):
             self.observe(self.heard_ms - started_ms)
             self._return_to_pool(connection)
         return reply
+
+    def _abandon_exchange(self, connection: Connection, command: Command) -> None:
+        try:
+            if isinstance(command, ListPop):
+                withdraw_pop(connection.socket.fileno())
+                command.late_reply = connection.receive_all(1, now_ms(), WITHDRAWAL_WAIT_MS)[0]
+        finally:
+            self._reset_socket(connection.socket)
 
     def _await_late_reply(
         self, connection: Connection, failure: AttemptFailure, new_handshake: Callable[[], Handshake], ends_ms: float

@@ -7,7 +7,7 @@ on whether the node may have done the work. Only this module decides that, by as
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from enum import Enum
 from typing import Any, Final
 
@@ -256,6 +256,22 @@ class LargeWrite(Command):
         for value in values:
             parts += [b"$%d\r\n" % len(value), value, b"\r\n"]
         return b"".join([*parts, rest[key_end + len(b"$0\r\n\r\n") :]])
+
+
+class ListPop(Command):
+    """A pop from a list. If its caller is interrupted, a reply that is already under way goes to `requeue`."""
+
+    __slots__ = ("late_reply", "requeue")
+
+    def __init__(self, rest: Command, requeue: Callable[[Reply], Awaitable[None]]) -> None:
+        super().__init__(rest.verb, rest.head, rest.expects, rest.safety, rest.slot, also=rest.also)
+        self.requeue = requeue
+        self.late_reply: Reply = None
+        """What has arrived after the interruption."""
+
+    async def undo(self) -> None:
+        if self.late_reply.__class__ is self.expects:
+            await self.requeue(self.late_reply)
 
 
 def encode(*arguments: bytes) -> bytes:
