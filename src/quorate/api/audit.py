@@ -5,7 +5,8 @@ Each line has the event, the user, the address and the result. The logger `quora
 Every action of an operator is logged. Logins and denials can come in floods, so only the first of several identical
 events gets a line, and the number of repeats is logged every `REPEAT_LOG_INTERVAL_MS`.
 
-A login shows the user's name only if that user exists, because any other name may be a password in the wrong field.
+A login with a password shows the user's name only if that user exists, because any other name may be a password in the
+wrong field.
 """
 
 import json
@@ -26,7 +27,8 @@ OVERFLOW_PLACEHOLDER: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"
 ACCEPTED: Final = "ok"
 ACCEPTED_OLD_PASSWORD: Final = "ok, with the old password"
-_SUCCESSFUL_RESULTS: Final = (ACCEPTED, ACCEPTED_OLD_PASSWORD)
+ACCEPTED_CERTIFICATE: Final = "ok, with a certificate"
+_SUCCESSFUL_RESULTS: Final = (ACCEPTED, ACCEPTED_OLD_PASSWORD, ACCEPTED_CERTIFICATE)
 
 log = logging.getLogger("quorate.audit")
 log.setLevel(logging.INFO)
@@ -57,6 +59,10 @@ class Audit:
         self._increment_metric("logins_accepted" if result in _SUCCESSFUL_RESULTS else "logins_refused")
         is_known = user in ("", DEFAULT_USER) or user in self.users
         self._log_or_count(("login", user if is_known else UNKNOWN_USER, host_of(address), result))
+
+    def unused_certificate(self, name: str, address: str, reason: str) -> None:
+        """Log a certificate that names no user. It is no refused login, because the client may send a password."""
+        self._log_or_count(("login", name, host_of(address), reason))
 
     def denied(self, user: str, address: str, action: str) -> None:
         """Log a request that the user has no right to make."""

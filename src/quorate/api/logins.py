@@ -9,8 +9,12 @@ Further logins are delayed *before* they are checked. Delaying only the refusals
 treat a slow reply as a refusal and reconnect. Passwords from the addresses with the fewest failures are hashed first,
 so a guesser cannot lock out clients from other addresses. Users are never locked, since anyone could then lock any user
 out.
+
+With `tls_auth_clients_user`, a client that sends no password is the user that its certificate names. If there is no
+such user, it is an anonymous client. No certificate names the user `default`.
 """
 
+import asyncio
 import hashlib
 import hmac
 import ipaddress
@@ -22,7 +26,8 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.api.audit import ACCEPTED, ACCEPTED_OLD_PASSWORD, Audit, host_of
+from quorate.api.audit import ACCEPTED, ACCEPTED_CERTIFICATE, ACCEPTED_OLD_PASSWORD, Audit, host_of
+from quorate.api.certificate_users import CertificateUsers, CertifiedName
 from quorate.api.password_uses import PasswordUses
 from quorate.base.ports import Clock, Scheduler
 from quorate.metadata.secrets import ClusterSecret
@@ -60,6 +65,7 @@ class Login(msgspec.Struct, frozen=True):
     account: Account
     salt: bytes = b""
     """Identifies the password that the client used. Empty for the configuration's password, or if none is needed."""
+    is_by_certificate: bool = False
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -99,9 +105,17 @@ class Logins:
     clients need not log in."""
 
     def __init__(
-        self, clock: Clock, scheduler: Scheduler, password: str | None, audit: Audit, worker: Worker = _run_inline
+        self,
+        clock: Clock,
+        scheduler: Scheduler,
+        password: str | None,
+        audit: Audit,
+        worker: Worker = _run_inline,
+        certificates: CertificateUsers | None = None,
     ) -> None:
         self.audit = audit
+        self.certificates = certificates
+        """None unless certificates name users."""
         self.users: Mapping[str, User] = {}
         self.cluster_secrets: list[ClusterSecret] = []
         """The secrets from which DynamoDB access keys are derived, the newest last."""
@@ -144,8 +158,29 @@ class Logins:
 
     def renewed(self, login: Login) -> Login | None:
         """Return `login` with its user's current rights, or None if the user or the password was removed."""
+        if login.account is ADMIN_ACCOUNT:
+            return login
         name = login.account.name
-        return login if login.account is ADMIN_ACCOUNT else self.login_with(name, login.salt)
+        return self._certified_login(name) if login.is_by_certificate else self.login_with(name, login.salt)
+
+    def certified_name(self, transport: asyncio.BaseTransport) -> CertifiedName | None:
+        """Read the certificate of a new connection. None if it has none, or if certificates name no users."""
+        session = None if self.certificates is None else transport.get_extra_info("ssl_object")
+        certificate = None if session is None else session.getpeercert(binary_form=True)
+        return self.certificates.name_in(certificate) if self.certificates and certificate else None
+
+    def without_password(self, certified: CertifiedName | None, address: str) -> Login | None:
+        """Return the login of a client that has sent no password, or None if it needs one."""
+        if certified is None:
+            return self.initial
+        login = None if certified.fault else self._certified_login(certified.name)
+        if login is None:
+            self.audit.unused_certificate(certified.name, address, certified.fault or "the certificate names no user")
+        return login or self.initial
+
+    def _certified_login(self, name: str) -> Login | None:
+        account = self._accounts.get(name)
+        return None if account is None else Login(account, is_by_certificate=True)
 
     def rights_of(self, login: Login | None) -> Account:
         """Return the current rights of an earlier login, or an account without rights if the login is no longer
@@ -157,12 +192,15 @@ class Logins:
 
     def log_login(self, login: Login, address: str) -> None:
         """Write a successful login to the audit log."""
-        self.audit.login(login.account.name, address, ACCEPTED_OLD_PASSWORD if self.is_old(login) else ACCEPTED)
+        by_password = ACCEPTED_OLD_PASSWORD if self.is_old(login) else ACCEPTED
+        self.audit.login(login.account.name, address, ACCEPTED_CERTIFICATE if login.is_by_certificate else by_password)
 
     def is_old(self, login: Login) -> bool:
         """True if the user has got a newer password than that of `login`."""
         user = self.users.get(login.account.name)
-        return user is not None and user.passwords[-1].salt != login.salt
+        if user is None or login.is_by_certificate:
+            return False
+        return not user.passwords or user.passwords[-1].salt != login.salt
 
     def check(self, user: bytes, password: bytes, address: str, reply: Callable[[Outcome], None]) -> None:
         """Check credentials from `address` (host:port). `reply` is called once, possibly before this returns."""

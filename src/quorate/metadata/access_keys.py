@@ -9,10 +9,12 @@ key (`metadata.secrets`), which backups lack. Rotating the cluster's secrets the
 
 import hmac
 from base64 import b32encode
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.metadata.secrets import ClusterSecret
 from quorate.metadata.users import PasswordHash
+
+_ID_PREFIX: Final = "QK"
 
 
 class AccessKey(NamedTuple):
@@ -20,9 +22,14 @@ class AccessKey(NamedTuple):
     secret: str
 
 
+def is_quorate_key(key_id: str) -> bool:
+    """True if the id has the form that `access_key` gives it, even if that key is no longer valid."""
+    return key_id.startswith(_ID_PREFIX)
+
+
 def access_key(password: PasswordHash, cluster: ClusterSecret) -> AccessKey:
     def derived(purpose: bytes) -> str:
         message = purpose + password.salt + password.digest
         return b32encode(hmac.digest(cluster.membership_key.encode(), message, "sha256")).decode()
 
-    return AccessKey("QK" + derived(b"access key id")[:18], derived(b"secret access key")[:40])
+    return AccessKey(_ID_PREFIX + derived(b"access key id")[:18], derived(b"secret access key")[:40])

@@ -6,6 +6,8 @@ right, and its password is in the configuration.
 A right names a bucket, or a prefix followed by `*`. The right to write includes the right to read, because most writes
 build on a read. An *admin* has every right.
 
+A user without a password can log in only with a client certificate.
+
 A user can have two valid passwords, so that one can be replaced while clients still use it. Chosen passwords are stored
 as scrypt hashes. The scrypt parameters are constants, so a stored hash cannot make a login arbitrarily expensive.
 Generated passwords have 256 random bits, so one round of SHA-256 suffices, and logins with them are fast.
@@ -92,6 +94,8 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     monitor: bool | None = None
     force: bool = False
     """True to drop the old password even if clients may still use it. Quorate 0.17 refuses this field."""
+    no_password: bool = False
+    """True to add the user although no password is given. Quorate 0.17 refuses this field too."""
 
 
 Users = Mapping[str, User]
@@ -145,7 +149,7 @@ def changed_users(users: Users, name: str, change: UserChange, password: Passwor
     """Return `users` after applying `change` to the user `name`, who is added if new. Raises `CallerError`."""
     _check_user_name(name)
     known = users.get(name)
-    if known is None and password is None:
+    if known is None and password is None and not change.no_password:
         raise CallerError(f"there is no user '{name}'. `quorate user set {name}` adds one")
     if known is None and len(users) >= USERS_MAX:
         raise CallerError(f"the cluster already has {USERS_MAX} users, which is the limit. Delete one first")

@@ -27,6 +27,7 @@ class Certificate(NamedTuple):
     """The host names and IP addresses that the certificate was issued for."""
     begins_s: float
     expires_s: float
+    subject: x509.Name
 
     def is_valid_for(self, host: str) -> bool:
         """True if clients that connect to `host` accept this certificate."""
@@ -67,9 +68,10 @@ def read_certificate(configuration: NodeConfiguration) -> Certificate:
     return Certificate(
         path,
         _make_server_context(path, key, authority),
-        _subject_alt_names(leaf),
+        host_names_in(leaf),
         leaf.not_valid_before_utc.timestamp(),
         leaf.not_valid_after_utc.timestamp(),
+        leaf.subject,
     )
 
 
@@ -110,7 +112,8 @@ def _make_server_context(path: Path, key: Path, authority: Path | None) -> ssl.S
     return context
 
 
-def _subject_alt_names(leaf: x509.Certificate) -> tuple[str, ...]:
+def host_names_in(leaf: x509.Certificate) -> tuple[str, ...]:
+    """Return the host names and IP addresses in a certificate's subjectAltName."""
     try:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:

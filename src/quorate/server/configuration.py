@@ -144,6 +144,9 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     tls_client_ca: str = ""
     """CA certificates, in PEM format: clients then need a certificate that one of these CAs has issued. Health checks
     over HTTP do not."""
+    tls_auth_clients_user: Literal["off", "CN"] = "off"
+    """With `CN`, a client that sends no password logs in as the user whose name is the Common Name of its certificate.
+    It needs `tls_client_ca`."""
     tls_optional: bool = False
     """Accept clients without TLS as well, while you switch them over."""
     allow_clear_text: bool = False
@@ -331,10 +334,7 @@ def check_configuration(configuration: NodeConfiguration) -> None:
             f"cache_bytes_max must be at least {CACHE_BYTES_MIN}, or 0 for a share of the machine's memory; "
             f"got {configuration.cache_bytes_max}"
         )
-    if not configuration.tls_certificate and (
-        configuration.tls_key or configuration.tls_client_ca or configuration.tls_optional
-    ):
-        raise StartupError("tls_key, tls_client_ca and tls_optional need a certificate. Set tls_certificate")
+    _check_client_tls(configuration)
     if configuration.partitions:
         check_partitions(configuration.partitions)
     if configuration.grace_s:
@@ -347,6 +347,15 @@ def check_configuration(configuration: NodeConfiguration) -> None:
         raise StartupError(
             "peer_certificate, peer_key and peer_authority must be set together: set all of them, or none"
         )
+
+
+def _check_client_tls(configuration: NodeConfiguration) -> None:
+    if configuration.tls_auth_clients_user != "off" and not configuration.tls_client_ca:
+        raise StartupError("tls_auth_clients_user needs client certificates. Set tls_certificate and tls_client_ca")
+    if not configuration.tls_certificate and (
+        configuration.tls_key or configuration.tls_client_ca or configuration.tls_optional
+    ):
+        raise StartupError("tls_key, tls_client_ca and tls_optional need a certificate. Set tls_certificate")
 
 
 def _check_join_and_peers(configuration: NodeConfiguration) -> None:

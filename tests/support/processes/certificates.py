@@ -3,6 +3,7 @@
 import datetime
 import ipaddress
 import ssl
+from collections.abc import Sequence
 from pathlib import Path
 
 from cryptography import x509
@@ -30,15 +31,23 @@ class Authority:
             builder = builder.add_extension(usage, critical=True)
         path.write_bytes(builder.sign(self._private_key, SHA256()).public_bytes(Encoding.PEM))
 
-    def issue(self, path: Path, *hosts: str, expires_in_s: float = DAY_S) -> int:
+    def issue(
+        self,
+        path: Path,
+        *hosts: str,
+        expires_in_s: float = DAY_S,
+        names: Sequence[str] = ("node",),
+        usages: Sequence[x509.ObjectIdentifier] = (),
+    ) -> int:
         """Replace the file `path` with a new certificate and key for these hosts. Returns its serial number."""
         key = generate_private_key(SECP256R1())
-        certificate = (
-            self._certificate_builder(_to_common_name("node"), key, expires_in_s)
-            .add_extension(x509.SubjectAlternativeName([_to_alternative_name(host) for host in hosts]), critical=False)
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .sign(self._private_key, SHA256())
-        )
+        builder = self._certificate_builder(_to_common_name(*names), key, expires_in_s)
+        if hosts:
+            builder = builder.add_extension(x509.SubjectAlternativeName(map(_to_alternative_name, hosts)), False)
+        if usages:
+            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        certificate = builder.sign(self._private_key, SHA256())
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         whole = path.with_suffix(".new")
         whole.write_bytes(certificate.public_bytes(Encoding.PEM) + private)
@@ -69,8 +78,8 @@ class Authority:
         )
 
 
-def _to_common_name(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+def _to_common_name(*names: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name) for name in names])
 
 
 def _to_alternative_name(host: str) -> x509.GeneralName:

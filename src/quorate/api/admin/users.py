@@ -52,7 +52,7 @@ async def _show_access_key(call: ShowAccessKey, caller: Caller) -> UserKey:
     user = caller.logins.users.get(call.name)
     if user is None or not user.passwords or not caller.logins.cluster_secrets:
         raise CallerError(
-            f"'{call.name}' has no access key. Only users that were added with `quorate user set` have one"
+            f"'{call.name}' has no access key. Only users that `quorate user` has given a password have one"
         )
     key = access_key(user.passwords[-1], caller.logins.cluster_secrets[-1])
     return UserKey(call.name, key.id, key.secret)

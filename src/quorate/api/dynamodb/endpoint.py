@@ -4,6 +4,9 @@ If the cluster has a password, a request must be signed with a user's access key
 cannot be guessed, and is checked before the body is read. Only the dashboard sends no signature: it uses ordinary HTTP
 authentication.
 
+If certificates name users, a request is that of its certificate's user unless it names one of Quorate's access keys.
+AWS's clients always sign, so any other key is a placeholder, and its signature is ignored.
+
 Without a password, any credentials are accepted, and so is any host name, such as that of a Compose service. The check
 of host names protects against web pages (`api.http.guard`), and browsers send `Origin` with every POST. So the host
 name is checked only in requests with that header.
@@ -46,7 +49,7 @@ from quorate.data.tables.storage import encode
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.upkeep import TableUpkeep
 from quorate.interface.reports.user_counts import UserCounts
-from quorate.metadata.access_keys import access_key
+from quorate.metadata.access_keys import access_key, is_quorate_key
 from quorate.metadata.secrets import ClusterSecret
 from quorate.metadata.users import User
 
@@ -163,7 +166,11 @@ class Endpoint:
         server.guard.check_origin(headers.get("Origin"), host)
         if login is not None:
             return _Caller(login, _EMPTY_SIGNATURE, "")
-        signature, login, secret = parse_signature(headers.get("Authorization", "")), server.logins.initial, ""
+        authorization, is_certified = headers.get("Authorization", ""), connection.certified is not None
+        signature = _EMPTY_SIGNATURE if is_certified and not authorization else parse_signature(authorization)
+        login, secret = server.logins.initial, ""
+        if is_certified and not is_quorate_key(signature.key_id):
+            login = server.login_by_certificate(connection, headers)
         if login is None:
             login, secret = self._look_up_access_key(signature, connection)
         elif not host or "Origin" in headers:

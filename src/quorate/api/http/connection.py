@@ -29,6 +29,7 @@ from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 from multidict import MultiMapping
 
 from quorate.api.audit import Audit
+from quorate.api.certificate_users import CertifiedName
 from quorate.api.client_presence import ClientPresence, LoopLag
 from quorate.api.http import direct
 from quorate.api.http.guard import HostGuard
@@ -83,6 +84,8 @@ class HttpConnection(web.RequestHandler):
         self._server = server
         self.login: Login | None = None
         """The user of the latest request that was authenticated."""
+        self.certified: CertifiedName | None = None
+        """Set if certificates name users, and the client has one."""
         self.address = ""
         self.presence = ClientPresence(server.lag)
         self.turn = Turn(server.queue, server.clock, self.presence, server.store.count)
@@ -124,6 +127,7 @@ class HttpConnection(web.RequestHandler):
         self.presence.on_connected(self.transport)
         peer = transport.get_extra_info("peername")
         self.address = f"{unmapped(peer[0])}:{peer[1]}" if isinstance(peer, tuple) else ""
+        self.certified = self._server.logins.certified_name(transport)
         self.transport.set_write_buffer_limits(limits.HTTP_PIECE_BYTES // 2)
         if not self._server.admit(self):
             self._close_with_problem(
@@ -551,6 +555,12 @@ class ServerState:
     def check_certificate(self, connection: HttpConnection) -> None:
         if connection.transport is not None and lacks_certificate(connection.transport):
             raise Problem("certificate-required", "connect with a certificate from a CA in tls_client_ca", close=True)
+
+    def login_by_certificate(self, connection: HttpConnection, headers: MultiMapping[str]) -> Login | None:
+        """Return the login of a request without credentials, on a connection that is `certified`. Raises `Problem`."""
+        assert self.logins.certificates is not None, "it has read the certificate"
+        self.guard.check_certified_request(headers, self.logins.certificates.is_own_host)
+        return self.logins.without_password(connection.certified, connection.address)
 
     def mark_authenticated(self, connection: HttpConnection, login: Login) -> None:
         """Record that a request on this connection was authenticated as `login`."""

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 from aiohttp import web
+from multidict import CIMultiDict, MultiMapping
 
 from quorate.api.http.bodies import send
 from quorate.api.http.call import ALONE_HEADER, Call, Request, Response, ShortResponse, await_callback, problem_response
@@ -42,6 +43,7 @@ _REQUEST_LINE_OVERHEAD: Final = len("  HTTP/1.1\r\n\r\n")
 _HEADER_FIELD_OVERHEAD: Final = len(":\r\n")
 _VALID_REQUEST_ID: Final = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
 _RECHECK_MS: Final = 20
+_PAGE_PATHS: Final = ("/", "/ui", "/ui/")
 _NO_PASSWORD_GIVEN: Final = Refusal("no password was given")
 log = logging.getLogger("quorate.http")
 
@@ -187,6 +189,9 @@ class Dispatcher:
         outcome: Outcome = logins.initial or _NO_PASSWORD_GIVEN
         if given is not None:
             outcome = await await_callback(logins.check, given[0], given[1], connection.address)
+        elif connection.certified is not None:
+            unnamed = Refusal(connection.certified.fault or "the certificate names no user, and no password was given")
+            outcome = server.login_by_certificate(connection, _without_link_source(request)) or unnamed
         if isinstance(outcome, Refusal):
             server.guard.check_host(host)
             raise login_problem(outcome)
@@ -236,6 +241,14 @@ class Dispatcher:
         if self._recent_failure_count <= FAILURES_LOGGED_MAX:
             extra = {"request_id": request_id}
             log.warning("%s failed with %d: %s", request.method, problem.status, problem.detail[:256], extra=extra)
+
+
+def _without_link_source(request: Request) -> MultiMapping[str]:
+    """Return the request's headers, but let other sites link to the dashboard. Its page has no data."""
+    headers = request.headers
+    if request.method == "GET" and request.raw_path in _PAGE_PATHS and headers.get("Sec-Fetch-Mode") == "navigate":
+        return CIMultiDict(Host=headers.get("Host", ""))
+    return headers
 
 
 def _count_request(call: Call) -> None:

@@ -10,6 +10,9 @@ password:
 - Origin. A write request from a page that this node did not serve gets a 403. There is no CORS, so other pages
   cannot read responses either, and GET changes nothing.
 
+A browser also sends a client certificate for any page, and to any name. So a request that a certificate logs in needs a
+known host name, and may not come from another site even if it only reads: a page could run a stored value as a script.
+
 Credentials come as `Authorization: Basic`, or as `Bearer` with `USER:PASSWORD` or the password of the user `default`.
 """
 
@@ -17,7 +20,9 @@ import base64
 import binascii
 import ipaddress
 import math
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
+
+from multidict import MultiMapping
 
 from quorate.api.http.problems import Problem
 from quorate.api.logins import Refusal
@@ -83,6 +88,15 @@ class HostGuard:
                 f"requests from another origin ({origin[:64]}) are not allowed. Open the dashboard on this node",
                 close=True,
             )
+
+    def check_certified_request(self, headers: MultiMapping[str], is_own_host: Callable[[str], bool]) -> None:
+        """Raise `Problem` if another site may have made a browser send this request with its user's certificate."""
+        host = headers.get("Host", "")
+        if host != self._last_accepted and not is_own_host(_host_name_of(host)):
+            self.check_host(host)
+        self.check_origin(headers.get("Origin"), host)
+        if headers.get("Sec-Fetch-Site", "none") not in ("same-origin", "none"):
+            raise Problem("foreign-origin", "requests from another site are not allowed. Enter the address", close=True)
 
 
 def _host_name_of(host: str) -> str:

@@ -3,6 +3,7 @@ rebuild it for a client of another node (`leader.runner`)."""
 
 from typing import Final
 
+from quorate.api.certificate_users import CertifiedName
 from quorate.api.logins import Login
 from quorate.api.resp import replies
 from quorate.api.resp.bucket_refusals import check_internal_keys, may_use_internal_key
@@ -37,6 +38,7 @@ class ClientState:
         self.main_port = 0  # If the client has connected to an admin port, the port that it belongs to.
         self.name = b""
         self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
+        self.certified: CertifiedName | None = None  # Set if certificates name users, and the client has one.
         self.login: Login | None = None
         self.account = NOTHING  # The current rights of `login`.
         self.failed_logins = 0

@@ -11,14 +11,18 @@ from pathlib import Path
 from typing import Final
 
 import click
+from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.plain_text import printable
 from quorate.base.saved_text import decode_saved_text
 from quorate.cli.common.options import LocalPath, stack_decorators
 from quorate.cli.connections.link import Cluster, Link, node_options
+from quorate.cli.connections.tls import has_certificate
 from quorate.cli.output.tables import show_document, show_message
 from quorate.client.private_files import refuse_public_secret
+from quorate.client.wire.ring_reply import level_of_reply
 from quorate.interface.calls.access import DeleteUser, ListUsers, OldPasswordUse, SetUser, ShowAccessKey, UserRights
 from quorate.metadata.users import SALT_BYTES, UserChange, check_password, hash_generated_password, hash_with_scrypt
 from quorate.server.directory.json_files import reason
@@ -54,7 +58,7 @@ def list_command(cluster: Cluster, as_json: bool) -> None:
 @user_command.command(
     "set",
     epilog="\b\nExamples:\n  quorate user set shop --read catalog --write 'carts*'\n"
-    "  quorate user set anna --admin --ask",
+    "  quorate user set anna --admin --ask\n  quorate user set billing --write invoices --no-password",
 )
 @click.argument("name")
 @click.option(
@@ -72,6 +76,7 @@ def list_command(cluster: Cluster, as_json: bool) -> None:
     default=None,
     help="Show all buckets and users in /metrics.  [default: if the user has never had another right]",
 )
+@click.option("--no-password", is_flag=True, help="Give a new user no password. It logs in with a client certificate.")
 @new_password_options
 @node_options
 def set_command(
@@ -81,6 +86,7 @@ def set_command(
     admin: bool | None,
     flush: bool | None,
     monitor: bool | None,
+    no_password: bool,
     password_file: Path | None,
     ask: bool,
     cluster: Cluster,
@@ -93,6 +99,8 @@ def set_command(
     may write. An option that you leave out changes nothing; --write '' removes its buckets. Changes apply immediately,
     also for open connections.
     """
+    if no_password and (ask or password_file):
+        raise click.UsageError("--no-password cannot be combined with --ask or --password-file")
     change = UserChange(_parse_bucket_option(read), _parse_bucket_option(write), admin, flush=flush, monitor=monitor)
     with cluster.link() as link:
         if before := link.call(ListUsers()).get(name):
@@ -100,6 +108,8 @@ def set_command(
                 raise CallerError(
                     f"user '{name}' already exists. To change the password, run `quorate user password {name}`"
                 )
+            if no_password and before.passwords:
+                raise CallerError(f"user '{name}' already has a password. Delete the user first, or keep the password")
             after = link.call(SetUser(name, change))
             if not (monitor or before.monitor) and after[name].monitor:
                 show_message(
@@ -108,8 +118,11 @@ def set_command(
                     err=True,
                 )
             return
-        _set_password(link, name, change, _read_new_password(name, password_file, ask), as_json)
-    if cluster.password is None:
+        if no_password:
+            _add_without_password(link, name, change)
+        else:
+            _set_password(link, name, change, _read_new_password(name, password_file, ask), as_json)
+    if cluster.password is None and not has_certificate():
         click.echo(
             "warning: this cluster has no password, so clients that do not log in have every right. Set `password` in"
             " the configuration of the nodes",
@@ -147,14 +160,15 @@ def password_command(
         if drop_old:
             _drop_old_password(link, name, force)
             return
-        if name not in link.call(ListUsers()):
+        if (before := link.call(ListUsers()).get(name)) is None:
             raise CallerError(f"there is no user '{name}'. `quorate user list` lists the users")
         _set_password(link, name, UserChange(), _read_new_password(name, password_file, ask), as_json)
-    show_message(
-        "The old password stays valid. When `quorate user list` shows that no client uses it, run "
-        f"`quorate user password {name} --drop-old`.",
-        err=True,
-    )
+    if before.passwords:
+        show_message(
+            "The old password stays valid. When `quorate user list` shows that no client uses it, run "
+            f"`quorate user password {name} --drop-old`.",
+            err=True,
+        )
 
 
 @user_command.command("access-key", epilog="\b\nExample:\n  export $(quorate user access-key shop)")
@@ -177,6 +191,14 @@ def access_key_command(name: str, cluster: Cluster, as_json: bool) -> None:
 def delete_command(name: str, cluster: Cluster, as_json: bool) -> None:
     """Delete the user NAME, and close its connections."""
     cluster.call(DeleteUser(name))
+
+
+def _add_without_password(link: Link, name: str, change: UserChange) -> None:
+    if level_of_reply(link.command("KV.RING")) < LEVEL_0_18:
+        raise CallerError(
+            "--no-password needs Quorate 0.18 on all nodes. Finish the upgrade with `quorate level raise`"
+        )
+    link.call(SetUser(name, replace(change, no_password=True)))
 
 
 def _drop_old_password(link: Link, name: str, force: bool) -> None:
@@ -245,6 +267,8 @@ def _print_users(document: dict[str, UserRights]) -> None:
             rights.append("monitor")
         if not user.flush:
             rights.append("no flushes")
+        if not user.passwords:
+            rights = [*(rights or ["no rights"]), "no password"]
         changing = f"  (an old password is still valid: {_summarise(user.old_password)})" if user.passwords > 1 else ""
         click.echo(printable(f"{name}  {', '.join(rights) or 'no rights'}{changing}"))
         for line in () if user.old_password is None else user.old_password.describe():

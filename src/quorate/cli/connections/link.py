@@ -36,7 +36,7 @@ from quorate.base.members import Member
 from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import json_option, stack_decorators
-from quorate.cli.connections.tls import raise_if_alert, tls_context, tls_options, wrap_in_tls
+from quorate.cli.connections.tls import has_certificate, raise_if_alert, tls_context, tls_options, wrap_in_tls
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
@@ -369,7 +369,8 @@ def node_options[F: Callable[..., Any]](function: F) -> F:
                 raise
             # Name the command that the user typed, instead of the internal request in the node's error.
             name = click.get_current_context().command_path
-            raise Forbidden(f"`{name}` needs admin rights, which user '{user or 'default'}' does not have") from None
+            who = "the certificate's user" if has_certificate() and not password else f"user '{user or 'default'}'"
+            raise Forbidden(f"`{name}` needs admin rights, which {who} does not have") from None
 
     return cast(F, _node_options(command))
 
@@ -377,7 +378,8 @@ def node_options[F: Callable[..., Any]](function: F) -> F:
 def reply_error(text: str) -> QuorateError:
     """Convert a RESP error reply to the exception that its first word stands for."""
     if text.startswith("NOAUTH "):
-        return PasswordRefused("this cluster needs a password; give it with --password or QUORATE_PASSWORD")
+        cause = "the certificate names no user, so " if has_certificate() else ""
+        return PasswordRefused(f"{cause}this cluster needs a password; give it with --password or QUORATE_PASSWORD")
     if text.startswith("WRONGPASS "):
         return PasswordRefused("the password is wrong, or there is no such user")
     if text.startswith("NOTLS "):

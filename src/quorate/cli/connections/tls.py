@@ -46,6 +46,10 @@ def tls_arguments() -> list[str]:
     return [f"--{name}" if value is True else f"--{name}={value}" for name, value in given.items()]
 
 
+def has_certificate() -> bool:
+    return bool(_tls_option_values.get("certificate"))
+
+
 def tls_context() -> SSLContext | None:
     """Return the TLS context for the options, or None without TLS. Raises `CallerError` if a file cannot be used."""
     authority, certificate = _tls_option_values.get("ca"), _tls_option_values.get("certificate")

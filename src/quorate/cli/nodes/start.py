@@ -103,6 +103,11 @@ def _parse_workers(text: str) -> int | str:
 @click.option("--tls-certificate", metavar="FILE", help="Certificate: clients then need TLS.")
 @click.option("--tls-key", metavar="FILE", help="Key of the certificate, if it is in another file.")
 @click.option("--tls-client-ca", metavar="FILE", help="Accept clients with a certificate from this CA only.")
+@click.option(
+    "--tls-auth-clients-user",
+    type=click.Choice(["off", "CN"]),
+    help="With CN, the Common Name of a client's certificate is its user.  [default: off]",
+)
 @click.option("--tls-optional", is_flag=True, default=None, help="Accept clients without TLS, too.")
 @click.option(
     "--allow-clear-text",

@@ -19,12 +19,14 @@ from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.plain_text import printable, quote_operands
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.data.bucket import property_texts, send_bucket_change
 from quorate.cli.membership.transfers import watch_plan
 from quorate.cli.output.tables import show_message
+from quorate.client.wire.ring_reply import level_of_reply
 from quorate.dynamo.ring.buckets import (
     DEFAULTS,
     EMPTY_SETTINGS,
@@ -197,12 +199,21 @@ def restore_users(users: Users, link: Link) -> list[str]:
         user = users[name]
         flush, monitor = (None if right is UNSET or user.admin else right for right in (user.flush, user.monitor))
         change = UserChange(user.read, user.write, user.admin, flush=flush, monitor=monitor)
-        unusable = PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
-        for password in user.passwords or [unusable]:
+        for password in user.passwords:
             link.call(SetUser(name, change, password))
         if not user.passwords:
-            show_message(f"user {name}: this backup has no passwords. Run `quorate user password {name}`", err=True)
+            _add_without_password(link, name, change)
     return added
+
+
+def _add_without_password(link: Link, name: str, change: UserChange) -> None:
+    if level_of_reply(link.command("KV.RING")) >= LEVEL_0_18:
+        link.call(SetUser(name, replace(change, no_password=True)))
+    else:
+        unusable = PasswordHash("sha256", secrets.token_bytes(SALT_BYTES), secrets.token_bytes(DIGEST_BYTES))
+        link.call(SetUser(name, change, unusable))
+    advice = f"Unless it logs in with a certificate, run `quorate user password {name}`"
+    show_message(f"user {name} has no password in this backup. {advice}", err=True)
 
 
 def restore_indexes(table: IndexTable, source: bytes, target: bytes, cluster: Cluster) -> None:

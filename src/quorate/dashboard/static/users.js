@@ -47,5 +47,6 @@ export async function setUpLogout(onLogout) {
   });
   const caller = await get("/v1/whoami").catch(() => ({ user: "", password_required: true }));
   byId("caller-name").textContent = caller.user;
-  byId("caller").hidden = !caller.password_required;
+  byId("caller").hidden = !(caller.password_required || caller.by_certificate);
+  byId("logout").hidden = Boolean(caller.by_certificate); // A page cannot make the browser forget a certificate.
 }

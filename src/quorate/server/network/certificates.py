@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.adapters.runtime.threads import in_thread
 from quorate.adapters.transport.tls import CertificateFiles, PeerTls, make_tls
+from quorate.api.certificate_users import CertifiedName
 from quorate.api.http_server import HttpServer
 from quorate.api.resp.server import RespServer
 from quorate.base.errors import StartupError
@@ -20,6 +21,7 @@ from quorate.net.address import split_address
 from quorate.server.addresses import is_loopback
 from quorate.server.certificate_files import check_private_key, read_certificate
 from quorate.server.configuration import NodeConfiguration
+from quorate.server.network.certificate_users import check_separate_authorities, name_in
 from quorate.server.settings.reloading import ConfigurationReloader
 
 _WARNING_INTERVAL_S: Final = 86_400
@@ -38,12 +40,21 @@ class ClientTls:
         self._files = WatchedFiles(configuration.tls_certificate, configuration.tls_key, configuration.tls_client_ca)
         self.certificate = read_certificate(configuration)
         """The most recent certificate that was usable."""
+        check_separate_authorities(configuration)
+        self.names_users = configuration.tls_auth_clients_user != "off"
+        """True if clients log in with their certificates. This object is then the node's `CertificateUsers`."""
         self._last_warning_s = 0.0
 
     @classmethod
     def from_configuration(cls, configuration: NodeConfiguration) -> ClientTls | None:
         """Return the TLS settings for clients, or None if no certificate is configured. Raises `StartupError`."""
         return cls(configuration) if configuration.tls_certificate else None
+
+    def name_in(self, certificate: bytes) -> CertifiedName:
+        return name_in(certificate, self.certificate.subject)
+
+    def is_own_host(self, host: str) -> bool:
+        return self.certificate.is_valid_for(host)
 
     def fault(self, client_address: str, http_address: str) -> str:
         """Return why clients that connect to these addresses would refuse the certificate, or "" if they accept it."""
@@ -91,6 +102,7 @@ class ClientTls:
         self._files.mark_read()
         try:
             found = read_certificate(self._configuration)
+            check_separate_authorities(self._configuration)
             if fault := found.fault(time.time()):
                 raise StartupError(fault)
         except StartupError as error:
@@ -123,6 +135,7 @@ def peer_tls(configuration: NodeConfiguration) -> PeerTls:
     if not configuration.peer_certificate:
         return make_tls()
     check_private_key(Path(configuration.peer_key), "peer_key")
+    check_separate_authorities(configuration)
     names = (configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
     return make_tls(CertificateFiles(*map(Path, names)))
 

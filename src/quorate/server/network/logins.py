@@ -13,6 +13,7 @@ from quorate.api.audit import Audit
 from quorate.api.logins import Logins
 from quorate.base.ports import Clock
 from quorate.node.node import Node
+from quorate.server.network.certificates import ClientTls
 
 NICENESS: Final = 5
 """The nice value of the password thread. Its priority is low because anyone can keep it busy, but not so low that
@@ -46,11 +47,12 @@ class PasswordThread:
                 self._deliver(partial(done, result))
 
 
-def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: str) -> Logins:
+def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: str, tls: ClientTls | None) -> Logins:
     """Return a `Logins` that accepts the users in `node`'s ring, and the user `default` with `password`, if set."""
     audit = Audit(scheduler, node.count)
     node.admin.auto_replace.audit.append(partial(audit.action, "(auto-replace)", ""))
-    logins = Logins(clock, scheduler, password or None, audit, PasswordThread(scheduler.deliver).run)
+    certificates = tls if tls is not None and tls.names_users else None
+    logins = Logins(clock, scheduler, password or None, audit, PasswordThread(scheduler.deliver).run, certificates)
 
     def on_ring(_: object) -> None:
         logins.cluster_secrets = node.view.metadata.secrets

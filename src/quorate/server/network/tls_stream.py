@@ -208,6 +208,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         match name:
             case "sslcontext":
                 return self._session.context
+            case "ssl_object":
+                return self._session
             case "peercert":
                 return self._peer_certificate
             case "has_closing_alert":

@@ -5,7 +5,14 @@ from typing import Final
 from quorate.metadata.client_settings import ClientSettings
 from quorate.server.configuration import NodeConfiguration
 
-_VALUES: Final = ("tls_optional", "sentinel_name", "value_bytes_max", "transaction_keys_max", "transaction_bytes_max")
+_VALUES: Final = (
+    "tls_optional",
+    "tls_auth_clients_user",
+    "sentinel_name",
+    "value_bytes_max",
+    "transaction_keys_max",
+    "transaction_bytes_max",
+)
 _FILES: Final = ("tls_certificate", "tls_client_ca")
 """Hosts may have different files, so it only matters whether these are set."""
 

@@ -29,6 +29,8 @@ class CallerDocument(msgspec.Struct, frozen=True):
     user: str
     admin: bool
     password_required: bool
+    by_certificate: bool = False
+    """True if the client's certificate has named the user."""
 
 
 async def list_users(call: Call) -> web.StreamResponse:
@@ -37,7 +39,8 @@ async def list_users(call: Call) -> web.StreamResponse:
 
 
 async def get_caller(call: Call) -> web.StreamResponse:
-    return json_response(CallerDocument(call.account.name, call.account.everything, call.server.logins.initial is None))
+    account, needs_password = call.account, call.server.logins.initial is None
+    return json_response(CallerDocument(account.name, account.everything, needs_password, call.login.is_by_certificate))
 
 
 async def log_out(call: Call) -> web.StreamResponse:

@@ -171,7 +171,7 @@ def reset(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.set_unordered(False)
     connection.end_subscriptions()
     connection.end_tracking()
-    connection.log_in(connection.server.logins.initial)
+    connection.log_in_without_password()
     _reply_in_database(connection, 0, (b"" if connection.writer.muting is None else replies.REPLY_ON) + b"+RESET\r\n")
 
 
