@@ -6,10 +6,8 @@ from functools import partial
 from itertools import count
 from urllib.parse import quote
 
-from quorate.api.http_server import HttpServer
-from quorate_testing.fuzz.sockets import Socket
-from quorate_testing.sim.machine.event_loop import event_loop_of, run_in
 from tests.round_trips.far_cluster import MANY, REFUSED, FarCluster, Row
+from tests.support.protocols.cluster_http import encode_request, exchange
 
 _STRING, _COUNTER, _HASH, _ABSENT = "SET $ 1", "INCR $", "HSET $ f 1", "DEL $"
 _REQUESTS = [
@@ -35,16 +33,8 @@ _REQUESTS = [
 
 def _exchange(cluster: FarCluster, node: int, method: str, path: str, body: str = "", *headers: str) -> int:
     """Send a request for the bucket `b`, and return the status of its response."""
-    ports = cluster.ports[node]
-    loop, socket = event_loop_of(ports, ports), Socket()
-    fields = ["Host: 127.0.0.1", "Content-Type: application/json", f"Content-Length: {len(body)}", *headers]
-    head = "\r\n".join([f"{method} /v1/buckets/b/{quote(path, '/?=&')} HTTP/1.1", *fields])
-    run_in(loop, lambda: socket.connect(HttpServer(cluster.nodes[node], ports, ports)()))
-    run_in(loop, partial(socket.feed, f"{head}\r\n\r\n{body}".encode()))
-    cluster.step_until(lambda: socket.written)
-    socket.close()
-    run_in(loop, socket.settle)
-    return int(socket.written.split()[1])
+    request = encode_request(method, quote(path, "/?=&"), body.encode(), *headers)
+    return exchange(cluster, node, request, cluster.step_until).status
 
 
 def _cell(cluster: FarCluster, node: int, *request: str) -> str:

@@ -7,6 +7,35 @@ from tools.reference.markdown import document, table
 from quorate.api.http.problems import PROBLEMS, TYPE_PREFIX
 from quorate.api.http.routes import ROUTES
 
+_KEY_DOCUMENT: Final = """
+## A key as one document
+
+`GET …/keys/{key}/siblings` returns a document with three fields, and `PUT` takes the same. The
+[HTTP guide](../build/http.md#siblings) has an example.
+
+- `context` covers the siblings, and any deletions. A put replaces only those, and without a context nothing. A `DELETE`
+  of the key takes it as `Quorate-Context`.
+- `siblings` lists the values, oldest first. A put has one, or none to delete.
+- `expires` is when the last sibling expires (RFC 3339), or `null` for never. If a put omits it or leaves it unchanged,
+  the key [keeps its TTL](../build/keys.md#ttls), and a bucket's TTL starts again. `?ttl=` overrides it.
+
+A sibling has a `content_type`, a `last_modified` that puts ignore, and its value in one of three fields:
+
+| field | in a read | default `content_type` in a put |
+|---|---|---|
+| `json` | A valid value with a JSON content type, byte for byte. Also a counter or collection. | `application/json` |
+| `text` | Any other UTF-8 without NUL, such as the value of a Redis `SET`. | `text/plain; charset=utf-8` |
+| `base64` | All other values. | none |
+
+A put gets 412 in these cases. Read the key again, and repeat your change:
+
+- The bucket has `conflicts=none`, or the value is a collection, and the key has changed since the read.
+- The bucket has `conflicts=lww`, the put has no context, and the key exists.
+- The put has `If-Match` with the read's `ETag`, or another [condition](../build/http.md#conditions), and that fails.
+
+To put a collection back, keep its `content_type`. A put's document can have twice the size of the largest value, which
+always suffices for `base64`.
+"""
 _CHANGES: Final = """
 ## Change the cluster
 
@@ -30,6 +59,7 @@ def page() -> str:
         "HTTP calls",
         "[HTTP](../build/http.md) has examples, and `GET /openapi.json` has every parameter and document.",
         table(("call", "purpose"), [(f"`{route.method} {route.path}`", route.summary) for route in ROUTES]),
+        _KEY_DOCUMENT,
         _CHANGES,
         _ERRORS,
         table(

@@ -82,6 +82,7 @@ REQUEST_BODIES: Final = (
         b"\x00" * 50,
         b'{"member": "n1"}',
         b'{"lost": ["n1"]}',
+        b'{"siblings": [{"json": ["\\ud83d"]}], "expires": "2030-01-01T00:00:00Z"}',
     ),
 )
 

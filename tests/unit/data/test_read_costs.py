@@ -91,6 +91,7 @@ UNCHECKED = {
 
 PATHS = {
     "getValue": "keys/k00005",
+    "getSiblings": "keys/k00005/siblings",
     "getCell": "keys/h/cells/m00005",
     "getBucket": "",
     "listKeys": "keys?limit=3",

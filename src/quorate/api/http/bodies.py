@@ -82,13 +82,20 @@ async def read_document[Document](
     call: Call, kind: type[Document], bytes_max: int = HTTP_DOCUMENT_BYTES_MAX
 ) -> Document:
     """Read the request's body as a JSON document of the type `kind`. Raises `Problem`."""
+    document = call.document = decode_document(await read_json_body(call, bytes_max), kind)
+    return document
+
+
+async def read_json_body(call: Call, bytes_max: int) -> bytes:
     content_type = call.request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
     if content_type != JSON_TYPE:
         raise Problem("unsupported-media-type", f"a JSON document is expected here; send Content-Type: {JSON_TYPE}")
-    body = await read_body(call, bytes_max)
+    return await read_body(call, bytes_max)
+
+
+def decode_document[Document](body: bytes, kind: type[Document]) -> Document:
     try:
-        document = call.document = msgspec.json.decode(body, type=kind)
-        return document
+        return msgspec.json.decode(body, type=kind)
     except (ValueError, RecursionError) as error:
         raise Problem("bad-request", f"invalid JSON document: {error}") from None
 
@@ -99,26 +106,28 @@ def _body_too_large_problem(bytes_max: int, what: str) -> Problem:
     )
 
 
-async def send(call: Call, status: int, headers: Mapping[str, str], body: bytes) -> web.StreamResponse:
-    """Respond with `body`. A large body is charged to the clients' memory budget, and sent in pieces."""
-    if len(body) <= HTTP_PIECE_BYTES or call.request.method == "HEAD":
-        return web.Response(status=status, headers=headers, body=body)
-    call.hold(len(body))
-    return await send_in_pieces(call, status, headers, body)
+async def send(call: Call, status: int, headers: Mapping[str, str], *parts: bytes) -> web.StreamResponse:
+    """Respond with a body made of `parts`. A large one is charged to the clients' memory budget, and sent in pieces."""
+    size = sum(map(len, parts))
+    if size <= HTTP_PIECE_BYTES or call.request.method == "HEAD":
+        return web.Response(status=status, headers=headers, body=b"".join(parts))
+    call.hold(size)
+    return await send_in_pieces(call, status, headers, *parts)
 
 
-async def send_in_pieces(call: Call, status: int, headers: Mapping[str, str], body: bytes) -> web.StreamResponse:
+async def send_in_pieces(call: Call, status: int, headers: Mapping[str, str], *parts: bytes) -> web.StreamResponse:
     """Send a large body as fast as the client reads it. The caller must have reserved its memory."""
     call.connection.turn.end()
     response = web.StreamResponse(status=status, headers=headers)
     response.headers["Quorate-Request-Id"] = call.request_id
     if call.server.closing:
         response.force_close()
-    write = await _send_head(call, response, len(body))
-    view = memoryview(body)
-    for start in range(0, len(view), HTTP_PIECE_BYTES):
-        # This waits until the client has read most of the previous piece.
-        await write(view[start : start + HTTP_PIECE_BYTES])
+    write = await _send_head(call, response, sum(map(len, parts)))
+    for part in parts:
+        view = memoryview(part)
+        for start in range(0, len(view), HTTP_PIECE_BYTES):
+            # This waits until the client has read most of the previous piece.
+            await write(view[start : start + HTTP_PIECE_BYTES])
     if response.prepared:
         await response.write_eof()
     return response

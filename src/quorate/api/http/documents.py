@@ -11,6 +11,7 @@ import msgspec
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 
 Seconds = Annotated[int, msgspec.Meta(ge=0, le=TTL_S_MAX)]
+Timestamp = Annotated[str, msgspec.Meta(extra_json_schema={"format": "date-time"})]
 
 
 class Base64(msgspec.Struct, frozen=True):
@@ -52,6 +53,28 @@ class SiblingsDocument(msgspec.Struct, frozen=True):
 
     context: str
     siblings: list[SiblingDocument]
+
+
+class ValueDocument(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+    """One value of a key, in exactly one of `json`, `text` and `base64`. A put ignores `last_modified`."""
+
+    json: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+    text: str | msgspec.UnsetType = msgspec.UNSET
+    base64: bytes | msgspec.UnsetType = msgspec.UNSET
+    content_type: str = ""
+    last_modified: Timestamp | msgspec.UnsetType = msgspec.UNSET
+
+
+class KeyDocument(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A key's values: none, one or several. A read has all three fields, and `expires` is null for never.
+
+    A put has one sibling, or none to delete. It replaces the values that `context` covers, and without one nothing. If
+    `expires` is absent or as it was read, the key keeps its TTL.
+    """
+
+    context: str = ""
+    siblings: list[ValueDocument]
+    expires: Timestamp | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class RangeEntry(msgspec.Struct, frozen=True, omit_defaults=True):

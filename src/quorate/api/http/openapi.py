@@ -32,7 +32,7 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
         "copy, and a read may be old.",
         {"type": "string", "enum": ["true"]},
     ),
-    "ETag": ("Changes whenever the response does.", {"type": "string"}),
+    "ETag": ("Identifies this version, for conditions.", {"type": "string"}),
     "Last-Modified": ("When the value was put, by its coordinator's clock.", {"type": "string"}),
     "Content-Range": ("The bytes that are sent, and the length of the value.", {"type": "string"}),
     "Retry-After": ("Seconds.", {"type": "integer", "minimum": 1}),
@@ -40,7 +40,6 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Location": ("The path of the new key, or the target of the redirect.", {"type": "string"}),
     "Allow": ("The allowed methods.", {"type": "string"}),
 }
-_OPTIONAL_HEADERS = ("Quorate-Expires", ALONE_HEADER)
 _REQUEST_ID_HEADER = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
 
@@ -131,9 +130,9 @@ def _describe_parameter(parameter: Parameter) -> Document:
 def _describe_response(route: Route, answer: Answer, schemas: dict[Any, Document]) -> Document:
     headers: Document = {"Quorate-Request-Id": _REQUEST_ID_HEADER}
     may_be_alone = route.need in (Need.READ, Need.WRITE) and answer.status < 400
-    for name in (*answer.headers, *[ALONE_HEADER] * may_be_alone):
+    for name in (*answer.headers, *answer.optional_headers, *[ALONE_HEADER] * may_be_alone):
         description, schema = _RESPONSE_HEADERS[name]
-        headers[name] = {"description": description, "schema": schema, "required": name not in _OPTIONAL_HEADERS}
+        headers[name] = {"description": description, "schema": schema, "required": name in answer.headers}
     found: Document = {"description": answer.description, "headers": headers}
     content: Document = {media: {} for media in answer.media}
     if answer.document is not None:

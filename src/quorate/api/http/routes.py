@@ -13,7 +13,7 @@ from quorate.api.admin.dispatch import CALLS
 from quorate.api.http import openapi
 from quorate.api.http import parameters as p
 from quorate.api.http.call import Call, Handler, json_response
-from quorate.api.http.documents import SiblingsDocument
+from quorate.api.http.documents import KeyDocument, SiblingsDocument
 from quorate.api.http.handlers import (
     buckets,
     commands,
@@ -24,6 +24,7 @@ from quorate.api.http.handlers import (
     feeds,
     health,
     indexes,
+    key_documents,
     local,
     transactions,
     users,
@@ -40,7 +41,8 @@ from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.local_control import LocalNodes
 from quorate.interface.reports import documents as reports
 
-_VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified", "Quorate-Expires")
+_VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
+_value_answer = partial(Answer, headers=_VALUE_HEADERS, optional_headers=("Quorate-Expires",))
 
 
 def _problem_answer(status: int, description: str, *headers: str) -> Answer:
@@ -72,10 +74,10 @@ _BODY_COMPRESSED = _problem_answer(415, "The body has a Content-Encoding.")
 _REFUSED = _problem_answer(409, "The cluster's state does not allow this; `detail` says why.")
 _NOT_LOCAL = _problem_answer(404, "No such node can be controlled here.")
 _VALUE_ANSWERS = (
-    Answer(200, "The value.", media=("*/*",), headers=_VALUE_HEADERS),
-    Answer(
+    _value_answer(200, "The value.", media=("*/*",)),
+    _value_answer(
         300, "Several concurrent values, as JSON or, if Accept prefers it, as multipart.", SiblingsDocument,
-        ("multipart/mixed",), (*_VALUE_HEADERS, "Vary"),
+        ("multipart/mixed",), headers=(*_VALUE_HEADERS, "Vary"),
     ),
 )  # fmt: skip
 _WRONG_TYPE = _problem_answer(409, "The key holds a value of another type.")
@@ -87,8 +89,8 @@ _CONDITION_UNMET = _problem_answer(
 )
 _GET_ANSWERS = (
     *_VALUE_ANSWERS,
-    Answer(304, "Nothing has changed.", headers=_VALUE_HEADERS),
-    Answer(206, "The range of the value.", media=("*/*",), headers=(*_VALUE_HEADERS, "Content-Range")),
+    _value_answer(304, "Nothing has changed."),
+    _value_answer(206, "The range of the value.", media=("*/*",), headers=(*_VALUE_HEADERS, "Content-Range")),
     _KEY_ABSENT,
     _problem_answer(412, "The condition is not met.", "Quorate-Context"),
     _problem_answer(416, "The range is outside the value.", "Content-Range"),
@@ -101,12 +103,14 @@ _GET_ELEMENT_ANSWERS = (
     _WRONG_TYPE,
 )
 _KEY_PATH = "/v1/buckets/{bucket}/keys/{key}"
+_SIBLINGS_PATH = f"{_KEY_PATH}/siblings"
 _ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
 _INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
 _FEED_PATH = "/v1/buckets/{bucket}/changes"
 _QUORUM_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
 _RETRY_HEADERS = (p.OPERATION, p.RETRY_AGE)
-_WRITE_HEADERS = (p.CONTEXT, *_RETRY_HEADERS, p.IF_MATCH, p.IF_NONE_MATCH, p.IF_UNMODIFIED_SINCE)
+_WRITE_CONDITIONS = (p.IF_MATCH, p.IF_NONE_MATCH, p.IF_UNMODIFIED_SINCE)
+_WRITE_HEADERS = (p.CONTEXT, *_RETRY_HEADERS, *_WRITE_CONDITIONS)
 _PAGE_OPTIONS = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
 _CHANGE_ANSWERS = (Answer(204, "Done."), _WRONG_TYPE)
 _SUM_ANSWERS = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
@@ -213,6 +217,14 @@ ROUTES: tuple[Route, ...] = (
                body=Body("The value. Its Content-Type is kept with it.")),
     _on_values("DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, Need.WRITE,
                (_WRITE_DONE, _CONDITION_UNMET, _TOO_LARGE, _BODY_COMPRESSED), *_QUORUM_OPTIONS, *_WRITE_HEADERS),
+    _on_values("GET", _SIBLINGS_PATH, "getSiblings", "Get a key's context, siblings and expiry as one document.",
+               key_documents.get_siblings, Need.READ,
+               (Answer(200, "The key, even if it is absent.", KeyDocument, optional_headers=("ETag",)),),
+               p.R, p.LOCAL, p.TIMEOUT_MS),
+    _on_values("PUT", _SIBLINGS_PATH, "putSiblings", "Replace or delete the siblings that you have read.",
+               key_documents.put_siblings, Need.WRITE, (_WRITE_DONE, _CONDITION_UNMET, _HOLDS_COLLECTION),
+               p.DOCUMENT_TTL, *_QUORUM_OPTIONS, *_RETRY_HEADERS, *_WRITE_CONDITIONS,
+               body=Body("The document that you have read, with one sibling, or with none.", KeyDocument)),
     _on_values("GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.",
                elements.get_element, Need.READ, _GET_ELEMENT_ANSWERS,
                p.EXPECTED_TYPE, p.R, p.LOCAL, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]),

@@ -26,6 +26,7 @@ class Answer(msgspec.Struct, frozen=True):
     media: tuple[str, ...] = ()
     """The other media types that the body can have. `*/*` stands for the stored value's own type."""
     headers: tuple[str, ...] = ()
+    optional_headers: tuple[str, ...] = ()
 
 
 class Body(msgspec.Struct, frozen=True):

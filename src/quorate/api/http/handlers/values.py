@@ -50,7 +50,7 @@ async def put_value(call: Call) -> Response:
     ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
     spares = kind in _UNCHOSEN_TYPES and is_object_or_array(value)
     request = PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation, spares_collection=spares)
-    return await _write_and_respond(call, request, conditional)
+    return await write_and_respond(call, request, conditional)
 
 
 async def create_value(call: Call) -> web.StreamResponse:
@@ -74,7 +74,7 @@ async def delete_value(call: Call) -> Response:
     if call.request.body_exists:
         await read_body(call, _DELETE_BODY_BYTES_MAX)
     operation = call.options.get("Quorate-Operation", 0)
-    return await _write_and_respond(call, PutRequest(*call.key, operation=operation, delete=True), conditional)
+    return await write_and_respond(call, PutRequest(*call.key, operation=operation, delete=True), conditional)
 
 
 async def _put_typed(session: Session, request: PutRequest) -> PutResult:
@@ -82,7 +82,9 @@ async def _put_typed(session: Session, request: PutRequest) -> PutResult:
     return await typed_reads.with_whole_before(session, (request.bucket, request.key), result)
 
 
-async def _write_and_respond(call: Call, request: PutRequest, conditional: bool) -> Response:
+async def write_and_respond(call: Call, request: PutRequest, conditional: bool) -> Response:
+    """Write under the request's If-… headers if it is `conditional`. Otherwise the put's own condition and context
+    apply, unless a header gives the context."""
     typed = is_typed(request.content_type)
     # Other conditions may be checked with a context too, but their client has sent none.
     names_version = not conditional or has_entity_tag(call)
@@ -100,8 +102,8 @@ async def _write_and_respond(call: Call, request: PutRequest, conditional: bool)
     if conditional:
         result = await write_if_met(call, write)
     else:
-        seen: Context | None = call.options.get("Quorate-Context")
-        result = await write(condition_of_context(call.store, request.bucket, seen), seen)
+        seen: Context | None = call.options.get("Quorate-Context", request.context)
+        result = await write(request.condition or condition_of_context(call.store, request.bucket, seen), seen)
     if not result.done and result.before is not None:
         return await precondition_problem(call, result.before)
     if "return" in call.options:
