@@ -115,6 +115,8 @@ _PAGE_OPTIONS = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
 _CHANGE_ANSWERS = (Answer(204, "Done."), _WRONG_TYPE)
 _SUM_ANSWERS = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
 _INDEXES_ANSWER = Answer(200, "The bucket's indexes and change feed.", IndexesDocument)
+_VALUE_BODY = Body("The value. It can have any Content-Type, which is kept with it.")
+_NUMBER_BODY = Body("A number.", float)
 _PROPERTIES_BODY = Body("The properties that change.", buckets.BucketChanges)
 _ASSET_ANSWERS = (
     Answer(200, "The file.", media=("text/html", "text/css", "text/javascript", "image/svg+xml"), headers=("ETag",)),
@@ -209,12 +211,12 @@ ROUTES: tuple[Route, ...] = (
                p.R, p.LOCAL, p.TIMEOUT_MS, *p.READ_CONDITIONS),
     _on_values("PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value, Need.WRITE,
                (*_VALUE_ANSWERS, _WRITE_DONE, _CONDITION_UNMET, _KEY_ABSENT, _HOLDS_COLLECTION), p.TTL,
-               *_QUORUM_OPTIONS, p.RETURN, *_WRITE_HEADERS, body=Body("The value. Its Content-Type is kept with it.")),
+               *_QUORUM_OPTIONS, p.RETURN, *_WRITE_HEADERS, body=_VALUE_BODY),
     _on_values("POST", "/v1/buckets/{bucket}/keys", "createValue", "Store a value under a new key.",
                values.create_value, Need.WRITE,
                (Answer(201, "The new key.", media=("text/plain",), headers=("Location", "Quorate-Context")),),
                p.TTL, *_QUORUM_OPTIONS, *_RETRY_HEADERS,
-               body=Body("The value. Its Content-Type is kept with it.")),
+               body=_VALUE_BODY),
     _on_values("DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, Need.WRITE,
                (_WRITE_DONE, _CONDITION_UNMET, _TOO_LARGE, _BODY_COMPRESSED), *_QUORUM_OPTIONS, *_WRITE_HEADERS),
     _on_values("GET", _SIBLINGS_PATH, "getSiblings", "Get a key's context, siblings and expiry as one document.",
@@ -235,9 +237,9 @@ ROUTES: tuple[Route, ...] = (
                (*_CHANGE_ANSWERS, _TOO_LARGE, _BODY_COMPRESSED), p.ELEMENT_TYPE, *_QUORUM_OPTIONS, *_RETRY_HEADERS),
     _on_values("POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.",
                elements.add_to_element, Need.WRITE, _SUM_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS,
-               *_RETRY_HEADERS, body=Body("A number.")),
+               *_RETRY_HEADERS, body=_NUMBER_BODY),
     _on_values("POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
-               Need.WRITE, _SUM_ANSWERS, p.COLLECTION_TTL, *_QUORUM_OPTIONS, *_RETRY_HEADERS, body=Body("A number.")),
+               Need.WRITE, _SUM_ANSWERS, p.COLLECTION_TTL, *_QUORUM_OPTIONS, *_RETRY_HEADERS, body=_NUMBER_BODY),
     _on_values("POST", "/v1/buckets/{bucket}/transaction", "transact",
                "Write several keys atomically, if conditions hold.", transactions.transact,
                Need.WRITE,  # The handler also checks the buckets that the body names.
@@ -275,8 +277,9 @@ ROUTES: tuple[Route, ...] = (
                 *indexes.QUERY_PARAMETERS, p.AS_TEXT, p.REVERSE, p.WITH_VALUES, p.PARTIAL, p.LOCAL, *_PAGE_OPTIONS),
     _on_buckets("GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
                 Need.READ,
-                (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
-                        (feeds.EVENT_STREAM,)),),
+                # A generated client would ask for every media type that is declared here, and then never return.
+                (Answer(200, f"A page, or server-sent events with `Accept: {feeds.EVENT_STREAM}`.",
+                        feeds.ChangesDocument),),
                 feeds.CURSOR_PARAMETER, feeds.LAST_EVENT_ID_HEADER, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS),
     # The dashboard's key browser and command line.
     _get_route("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
