@@ -106,8 +106,8 @@ class List[Value = Any](_Queue):
         """Remove and return the first item, or with `back` the last. If the list is empty, wait up to `timeout` seconds
         for an item, and then return None.
 
-        A pop that is cancelled or interrupted while it waits puts its item back. The item is lost if your process
-        crashes, and may be lost after `OutcomeUnknown`. `move` loses none.
+        A cancelled pop takes nothing. The item is lost if your process crashes, or if a signal such as Ctrl-C
+        interrupts it after the item has arrived. It may be lost after `OutcomeUnknown`. `move` loses none.
         """
         verb = "RPOP" if back else "LPOP"
         requeue = partial(self._requeue, push_verb(not back))

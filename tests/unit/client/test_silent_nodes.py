@@ -37,7 +37,8 @@ def freeze_at_first_write(cluster: FakeCluster) -> list[FakeNode]:
 async def write(db: Any, kind: str) -> int:
     def call(client: Any) -> Any:
         bucket = client.bucket("b")
-        return bucket.counter("k").increment() if kind == "counter" else bucket.set("k").add("a")
+        members = ["a"] if kind == "set" else map(str, range(10_000))
+        return bucket.counter("k").increment() if kind == "counter" else bucket.set("k").add(*members)
 
     return await (asyncio.to_thread(call, db.target) if isinstance(db, ThreadProxy) else call(db))
 
@@ -108,7 +109,8 @@ def test_a_reset_discards_what_the_kernel_has_not_delivered() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("flavour", ["sync", "async"])
-def test_a_write_without_a_time_limit_waits_for_a_node_that_is_alive(flavour: str) -> None:
+@pytest.mark.parametrize("kind", ["counter", "large set"])
+def test_a_write_without_a_time_limit_waits_for_a_node_that_is_alive(flavour: str, kind: str) -> None:
     def answer_after_a_check(node: FakeNode) -> None:
         waiting: list[Any] = []
 
@@ -126,7 +128,7 @@ def test_a_write_without_a_time_limit_waits_for_a_node_that_is_alive(flavour: st
     async def main(cluster: FakeCluster) -> None:
         async with connected_client(flavour, cluster.seeds) as db:
             answer_after_a_check(cluster.nodes[0])
-            assert await write(db, "counter") == 1
+            assert await write(db, kind) == 1
 
     with FakeCluster(nodes=1) as cluster:
         asyncio.run(main(cluster))

@@ -101,6 +101,8 @@ class Connection:
         """How much has arrived of the latest reply."""
         self.error: Exception | None = None
         """The error that has ended an exchange."""
+        self.is_truncated = False
+        """True if a command was sent only in part, so that no reply can follow."""
         self._failure: AttemptFailure | None = None
         self._reader = hiredis.Reader()
         self._is_readable = _readiness_check(connected)
@@ -129,7 +131,11 @@ class Connection:
         replies: list[Reply] = []
         try:
             self.socket.settimeout(timeout_ms / 1000)
-            self.socket.sendall(payload)
+            try:
+                self.socket.sendall(payload)
+            except TimeoutError:
+                self.is_truncated = True
+                raise
             while len(replies) < count:
                 replies.append(self._receive(deadline_ms))
             if self._reader.has_data():
@@ -248,7 +254,7 @@ class SocketNode(Node):
         """After a timeout, go on waiting for the reply while this node is alive, until `ends_ms`."""
         reply: Reply = failure
         while isinstance(reply, AttemptFailure) and reply.kind is FailureKind.TIMED_OUT:
-            if now_ms() >= ends_ms or not self._is_alive(new_handshake):
+            if connection.is_truncated or now_ms() >= ends_ms or not self._is_alive(new_handshake):
                 break
             reply = connection.receive_all(1, now_ms(), float(REQUEST_TIMEOUT_DEFAULT_MS))[0]
         return reply

@@ -90,7 +90,7 @@ _TIMER_ERROR_MS: Final = 1
 
 def awaits_live_node(command: Command) -> bool:
     """True if `command` outlasts its time limit while its node is alive. Giving up would leave its outcome unknown."""
-    return command.is_limit_default and command.is_sent_once() and command.size_bytes <= LARGE_BYTES
+    return command.is_limit_default and command.is_sent_once()
 
 
 def liveness_check_ms(node: Node, tls: SSLContext | None) -> float:
