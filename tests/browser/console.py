@@ -54,5 +54,19 @@ def refusal(page: Page, *buttons: str, result_id: str = "entry-result") -> str:
     return text
 
 
+def lose_next_reply(page: Page) -> None:
+    """Let the page's next write of a key or item reach the node, and then fail as if the connection had broken."""
+    page.driver.execute_script(
+        """const fetched = window.fetch;
+        window.fetch = async (url, options) => {
+          const operation = options.headers["X-Amz-Target"] ?? `${options.method} ${url}`;
+          if (!/(Put|Update|Delete)Item|POST .*entry/.test(operation)) return fetched(url, options);
+          window.fetch = fetched;
+          await fetched(url, options);
+          throw new TypeError("the connection has broken");
+        }"""
+    )
+
+
 def typed(page: Page, element_id: str) -> str:
     return str(page.driver.execute_script("return document.getElementById(arguments[0])?.value ?? ''", element_id))

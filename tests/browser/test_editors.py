@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from selenium.webdriver.common.keys import Keys
+from selenium.webdriver.support.select import Select
 
 from tests.browser.browser import Page
 from tests.browser.console import (
@@ -12,6 +13,7 @@ from tests.browser.console import (
     HOSTILE_MARKUP,
     HOUR_S,
     answer,
+    lose_next_reply,
     request_cart_key,
     typed,
 )
@@ -98,6 +100,29 @@ def test_a_key_can_be_created_in_the_console(page: Page, client: Any) -> None:
     page.click("save")
     page.until(lambda: page.text("entry-key") == "..", "the new key is shown")
     assert client.get("notes:..") == b"hello"
+
+
+def test_the_draft_of_a_new_key_survives_other_views_and_an_unknown_outcome(page: Page, client: Any) -> None:
+    client.set("drafts:other", "1")
+    page.open("data/drafts")
+    page.click("key-new")
+    page.fill("new-key", "fresh")
+    Select(page["new-type"]).select_by_value("hash")
+    page.fill("add-name", "f")
+    page.fill("add-value", "text")
+    page.show("commands")
+    page.show("data")
+    assert typed(page, "new-key") == "fresh"
+    page.click("#data/drafts/other")
+    page.until(lambda: page.text("entry-key") == "other", "the other key is shown")
+    page.click("key-new")
+    lose_next_reply(page)
+    assert answer(page, "entry-result", "add").startswith("Outcome unknown")
+    page.click("add")
+    page.until(lambda: page.text("entry-key") == "fresh", "the new key is shown")
+    assert client.hgetall("drafts:fresh") == {b"f": b"text"}
+    page.click("key-new")
+    assert (typed(page, "new-key"), typed(page, "new-type")) == ("", "string")
 
 
 def test_the_console_orders_a_large_sorted_set_by_score_and_can_search_its_members(page: Page, client: Any) -> None:

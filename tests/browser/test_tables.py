@@ -1,5 +1,6 @@
 """Querying and editing DynamoDB tables in the dashboard."""
 
+import json
 from decimal import Decimal
 
 import pytest
@@ -11,6 +12,7 @@ from tests.browser.console import (
     BUSY_MACHINE_ERRORS,
     HOSTILE_MARKUP,
     answer,
+    lose_next_reply,
     refusal,
     typed,
 )
@@ -94,6 +96,53 @@ def test_the_console_creates_queries_and_deletes_table_items_and_refuses_a_stale
     page.show("buckets")
     page.until(lambda: page.texts("[data-table=few]") == ["3"], "the list of buckets counts the items")
     page.check_errors_and_requests((*BUSY_MACHINE_ERRORS, "status of 400"))
+
+
+def test_an_attribute_that_has_changed_is_shown_in_full_before_a_save_replaces_or_removes_it(
+    page: Page, node: Cluster
+) -> None:
+    table = create_orders(BOTO_SESSION.resource("dynamodb", **connection_options(node)), "contested", 0)
+    key, lines = {"customer": "ann", "number": 1}, [f"line {number}" for number in range(200)]
+    table.put_item(Item=key | {"lines": lines, "notes": {"a": "x" * 200}})
+    page.open("data/dynamodb.contested")
+    page.click("item-0")
+    page.fill("attribute-value-2", "[]")
+    page.click("attribute-remove-3")
+    newer = key | {"lines": [*lines, "newer"], "notes": {"a": "x" * 200, "b": "newer"}}
+    table.put_item(Item=newer)
+    refusal(page, "item-save", result_id="item-result")
+    shown_lines, shown_notes = map(json.loads, page.texts(".conflict pre"))
+    assert (shown_lines, shown_notes["b"]) == ([{"S": line} for line in newer["lines"]], {"S": "newer"})
+    assert table.get_item(Key=key)["Item"] == newer
+    page.all(".conflict button")[1].click()
+    lose_next_reply(page)
+    assert answer(page, "item-result", "item-save").startswith("Outcome unknown")
+    assert answer(page, "items-result", "item-save") == "Saved."
+    assert table.get_item(Key=key)["Item"] == newer | {"lines": []}
+    page.check_errors_and_requests((*BUSY_MACHINE_ERRORS, "status of 400"))
+
+
+def test_an_edited_item_and_a_statement_are_not_dropped_unasked(page: Page, node: Cluster) -> None:
+    def escape_until(dialog: str) -> None:
+        ActionChains(page.driver).send_keys(Keys.ESCAPE).perform()
+        page.until(page[dialog].is_displayed, f"{dialog} is open")
+
+    create_orders(BOTO_SESSION.resource("dynamodb", **connection_options(node)), "drafted", 1)
+    page.open("data/dynamodb.drafted")
+    page.until(lambda: typed(page, "statement"), "the table is shown")
+    page.fill("statement", "SELECT total FROM")
+    page.driver.execute_script("location.hash = '#data/carts'")
+    page.until(page["keys-card"].is_displayed, "the bucket is shown")
+    page.driver.back()
+    page.click("item-0")
+    assert typed(page, "statement") == "SELECT total FROM"
+    page.fill("attribute-value-3", "draft")
+    for dialog in ("confirm", "item") * 2:
+        escape_until(dialog)
+    assert typed(page, "attribute-value-3") == "draft"
+    for button in ("item-cancel", "confirm-yes", "item-0"):
+        page.click(button)
+    page.until(lambda: typed(page, "attribute-value-3") == "open", "the stored item is shown")
 
 
 @pytest.mark.slow

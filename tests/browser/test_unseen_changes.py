@@ -10,6 +10,8 @@ from tests.browser.console import (
     HOSTILE_MARKUP,
     HOUR_S,
     REFUSALS,
+    answer,
+    lose_next_reply,
     refusal,
     request_cart_key,
     typed,
@@ -37,11 +39,12 @@ CHANGED_ROWS = {
 
 
 def cases(kinds: dict[str, Any]) -> list[tuple[str, str]]:
-    return [(one, kind) for one in BUCKETS for kind in kinds if one == "ordered" or kind not in ("list", "stream")]
+    ordered_kinds = ("list", "stream", "equal elements")
+    return [(one, kind) for one in BUCKETS for kind in kinds if one == "ordered" or kind not in ordered_kinds]
 
 
-def run_on(client: Any, name: str, line: str) -> None:
-    client.execute_command(*[name if word == "@" else word for word in line.split()])
+def run_on(client: Any, name: str, line: str) -> Any:
+    return client.execute_command(*[name if word == "@" else word for word in line.split()])
 
 
 @pytest.mark.sample(2)
@@ -83,6 +86,81 @@ def test_a_row_that_has_changed_is_not_deleted_or_replaced_until_it_is_shown(
     page.edit("member-remove-0", "confirm-yes")
     assert page.text("entry-count") == "1"
     page.check_errors_and_requests(REFUSALS)
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_a_counter_or_long_string_that_has_changed_is_shown_in_full_before_a_save_replaces_it(
+    page: Page, client: Any, bucket: str
+) -> None:
+    long = "word " * 500
+    for key, change, first, newer in (("count", client.incrby, 7, 70), ("text", client.append, long, "newer")):
+        name = f"{bucket}:changed {key}"
+        change(name, first)
+        page.open_key(bucket, f"changed {key}")
+        page.fill("value", "100")
+        change(name, newer)
+        stored = client.get(name).decode()
+        refusal(page, "save")
+        assert (page.texts(".conflict pre"), client.get(name).decode()) == ([stored], stored)
+        assert page.texts(".conflict mark") == [stored.split()[-1]]
+        page.edit("save")
+        assert (client.get(name), page.all(".conflict")) == (b"100", [])
+    page.check_errors_and_requests(REFUSALS)
+
+
+def test_a_double_click_does_not_answer_a_conflict_and_the_stored_value_can_be_kept(page: Page, client: Any) -> None:
+    second_click = "arguments[0].dispatchEvent(new MouseEvent('click', { detail: 2, bubbles: true, cancelable: true }))"
+    client.hset("carts:clicked", "f", "old")
+    page.open_key("carts", "clicked")
+    page.fill("member-value-0", "mine")
+    client.hset("carts:clicked", "f", "newer")
+    refusal(page, "member-save-0")
+    page.driver.execute_script(second_click, page["member-save-0"])
+    assert page.text("entry-result").startswith("Not done")
+    page.all(".conflict button")[0].click()
+    assert (typed(page, "member-value-0"), page.all(".conflict")) == ("newer", [])
+    assert client.hget("carts:clicked", "f") == b"newer"
+
+
+REPEATED_EDITS = {
+    "string": ("SET @ old", {"value": "new"}, ["save"], "GET @", b"new"),
+    "counter": ("INCR @", {"value": "7"}, ["save"], "GET @", b"7"),
+    "field": ("HSET @ f old", {"member-value-0": "new"}, ["member-save-0"], "HGET @ f", b"new"),
+    "member": ("SADD @ old", {"add-name": "new"}, ["add"], "SCARD @", 2),
+    "list": ("RPUSH @ old", {"add-value": "new"}, ["add"], "LLEN @", 2),
+    "stream": ("XADD @ * f old", {"add-name": "f"}, ["add"], "XLEN @", 2),
+    "equal elements": ("RPUSH @ a a a", {}, ["member-remove-0", "confirm-yes"], "LLEN @", 2),
+}
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("bucket", "kind"), cases(REPEATED_EDITS))
+def test_an_edit_that_is_repeated_after_an_unknown_outcome_takes_effect_once(
+    page: Page, client: Any, bucket: str, kind: str
+) -> None:
+    name, (creation, texts, buttons, read, expected) = f"{bucket}:repeated {kind}", REPEATED_EDITS[kind]
+    run_on(client, name, creation)
+    page.open_key(bucket, f"repeated {kind}")
+    for element_id, text in texts.items():
+        page.fill(element_id, text)
+    lose_next_reply(page)
+    assert answer(page, "entry-result", *buttons).startswith("Outcome unknown")
+    assert answer(page, "entry-result", *buttons).startswith(("Saved.", "Deleted."))
+    assert (run_on(client, name, read), page.all("#siblings, .conflict")) == (expected, [])
+    assert not page["unsaved"].is_displayed()
+    page.check_errors_and_requests(REFUSALS)
+
+
+def test_a_repeated_save_replaces_no_later_write(page: Page, client: Any) -> None:
+    client.set("carts:overtaken", "old")
+    page.open_key("carts", "overtaken")
+    page.fill("value", "mine")
+    lose_next_reply(page)
+    answer(page, "entry-result", "save")
+    client.set("carts:overtaken", "later")
+    assert answer(page, "entry-result", "save").startswith("Not repeated")
+    assert (page.texts(".conflict pre"), client.get("carts:overtaken")) == (["later"], b"later")
 
 
 def test_a_refusal_names_changes_of_consumer_groups_and_of_the_ttls_of_fields(page: Page, client: Any) -> None:

@@ -9,10 +9,12 @@ import { refresh } from "./follow.js";
 import { closeKeyList, listKeys, markKey, setUpKeyList } from "./key-list.js";
 import { isPattern, literally } from "./key-search.js";
 import { ALL, isTable, linkTo, same, TABLE_PREFIX } from "./names.js";
-import { newEntry } from "./new-entry.js";
+import { newEntry, resumeNewEntry } from "./new-entry.js";
 import { closeTable, openTable } from "./tables.js";
 
 let bucket; // May be `ALL`.
+
+const bucketOfNewKey = (chosen = "") => (chosen === ALL ? "" : chosen);
 
 export function setUpBrowser() {
   byId("search-form").addEventListener("submit", (event) => {
@@ -27,7 +29,7 @@ export function setUpBrowser() {
   byId("key-new").addEventListener("click", () => {
     history.pushState(null, "", bucket === undefined ? "#data" : linkTo(bucket)); // So the open key's link works again.
     markKey([]);
-    newEntry(bucket === ALL ? "" : (bucket ?? ""));
+    newEntry(bucketOfNewKey(bucket));
   });
   byId("keys-flush").addEventListener("click", () => flushBucket(bucket, byId("keys-result")));
   for (const id of ["keys", "data-buckets", "data-tables"]) byId(id).addEventListener("keydown", onArrow);
@@ -42,6 +44,7 @@ export function openData(newBucket = bucket, ...rest) {
   const names = newBucket === ALL ? rest : [newBucket, ...rest];
   if (names.length < 2 || isTable(names[0])) closeEntry();
   else openEntry(names[0], names[1]);
+  if (names.length < 2) resumeNewEntry(bucketOfNewKey(newBucket));
   markKey(names);
   if (newBucket !== undefined && !same(bucket, newBucket)) choose(newBucket, "");
   if (names.length < 2 || !bucketNames().length) refresh();

@@ -1,30 +1,34 @@
 // What the user has typed into a key's fields, and not saved. It outlasts redraws, and visits to other keys.
 
+import { conflictView, revealConflict } from "./conflict.js";
 import { h, show } from "./dom.js";
-import { button } from "./fields.js";
-import { entryId } from "./names.js";
+import { asText, button } from "./fields.js";
+import { equal } from "./json.js";
+import { linkTo } from "./names.js";
 
 const byKey = new Map();
-const equal = (one, other) => JSON.stringify(one) === JSON.stringify(other);
-const text = (value) => h("pre", {}, typeof value === "string" ? value : value.base64);
 
 addEventListener("beforeunload", (event) => {
   if ([...byKey.values()].some((drafts) => drafts.size)) event.preventDefault();
 });
 
+/** Without a key, these are the drafts of the bucket's form for a new key. */
 export function draftsOf(bucket, key) {
   for (const [id, drafts] of byKey) if (!drafts.size) byKey.delete(id);
-  const id = entryId(bucket, key);
+  const id = linkTo(bucket, key);
   if (!byKey.has(id)) byKey.set(id, new Drafts());
   return byKey.get(id);
 }
 
-export class Drafts {
-  /** By field: `{label, value, stored, saved, isOvertaken}`. `stored` is what the user meant to replace, and `saved`
-   * is an earlier text of theirs, which was saved while they typed on. */
+class Drafts {
+  /** The edits whose outcome is unknown, by the fields that they were made from (`entry-writes.js`). */
+  unknownAttempts = new Map();
+  /** By field: `{label, value, original, stored, saved, isOvertaken}`. The user began with `original`, and means to
+   * replace `stored`. `saved` is an earlier text of theirs, which was saved while they typed on. */
   #drafts = new Map();
-  /** The fields of the latest drawing: `{label, stored}`. */
+  /** The fields of the latest drawing: `{label, original, stored}`. */
   #fields = new Map();
+  #conflicts = new Map();
   #summary = h("div", { id: "unsaved", class: "editor part" });
   #redraw = () => {};
 
@@ -36,16 +40,22 @@ export class Drafts {
     return this.#drafts.has(id);
   }
 
+  clear() {
+    this.#drafts.clear();
+    this.unknownAttempts.clear();
+  }
+
   /** Begin a drawing. `redraw` repeats it. */
   begin(redraw) {
     this.#fields.clear();
+    this.#conflicts.clear();
     this.#redraw = redraw;
   }
 
   /** Make a field with `make(value)`, and keep its edits. It starts with `initial`, and replaces `stored`.
-   * The result also has a `note`, which shows the stored value if that has changed beneath the user's text. */
+   * The result also has a `conflict`, which shows the stored value if that has changed beneath the user's text. */
   bind({ id, label, initial = "", stored = initial }, make) {
-    this.#fields.set(id, { label, stored });
+    this.#fields.set(id, { label, original: initial, stored });
     const draft = this.#drafts.get(id);
     if (draft && equal(draft.saved, stored)) draft.stored = stored;
     if (draft && equal(draft.value, stored)) this.#drafts.delete(id);
@@ -53,8 +63,13 @@ export class Drafts {
     const made = make(draft?.value ?? initial);
     made.area.dataset.draft = id;
     made.area.addEventListener("input", () => this.set(id, equal(made.read(), initial) ? null : made.read()));
-    const isHidden = this.#drafts.get(id)?.isOvertaken && stored === initial;
-    return { ...made, note: isHidden && h("div", { class: "stored" }, h("p", {}, "Stored now:"), text(stored)) };
+    const discard = () => {
+      this.#drafts.delete(id);
+      this.#redraw();
+    };
+    if (this.#drafts.get(id)?.isOvertaken && stored === initial)
+      this.#conflicts.set(id, conflictView({ label, stored, original: draft.original, discard }));
+    return { ...made, conflict: this.#conflicts.get(id) };
   }
 
   /** Set the value of a field in the latest drawing. Null reverts it. */
@@ -73,10 +88,12 @@ export class Drafts {
     return ids.filter((id) => this.#isOutdated(id)).map((id) => this.#drafts.get(id).label);
   }
 
-  /** Note that the user has been shown what these fields store now. */
-  acknowledge(ids) {
-    for (const id of ids.filter((one) => this.#isOutdated(one)))
+  /** Bring into sight what these fields store now. The next Save may replace that. */
+  revealConflicts(ids) {
+    for (const id of ids.filter((one) => this.#isOutdated(one))) {
+      revealConflict(this.#conflicts.get(id));
       this.#drafts.get(id).stored = this.#fields.get(id).stored;
+    }
   }
 
   /** Call this when the fields are sent, and its result once they are saved. Text that is typed in between stays. */
@@ -94,7 +111,7 @@ export class Drafts {
   summary() {
     const drafts = [...this.#drafts];
     const discard = () => {
-      this.#drafts.clear();
+      this.clear();
       this.#redraw();
     };
     this.#summary.hidden = !drafts.length;
@@ -108,7 +125,9 @@ export class Drafts {
       ),
       drafts
         .filter(([id]) => !this.#fields.has(id))
-        .map(([, { label, value }]) => h("div", { class: "stored" }, h("p", {}, `Your ${label}:`), text(value))),
+        .map(([, { label, value }]) =>
+          h("div", { class: "stored" }, h("p", {}, `Your ${label}:`), h("pre", {}, asText(value).text)),
+        ),
     );
     return this.#summary;
   }

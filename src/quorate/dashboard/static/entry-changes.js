@@ -1,7 +1,10 @@
-// Describes how a key differs between two reads.
+// Describes how a key or an item differs between two reads.
 
+import { conflictText, refusedText } from "./conflict.js";
 import { counted, duration, number } from "./dom.js";
 import { contentOf, memberId, memberLabel, TYPES } from "./entry-types.js";
+import { plain } from "./item-attributes.js";
+import { equal } from "./json.js";
 import { escaped, shown } from "./names.js";
 
 const PREVIEW_LETTERS = 120;
@@ -9,14 +12,18 @@ const MEMBERS_MAX = 3;
 const EXPIRY_TOLERANCE_MS = 5000; // An expiry is known only to within the duration of its read.
 const UNSEEN_CHANGE = "A client has written the same content again, or changed a part that this page does not show.";
 
-const equal = (one, other) => JSON.stringify(one) === JSON.stringify(other);
 const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+
+const textOf = (value) => [value].flat().map(shown).join(" ");
 
 /** The start of a value, or of a stream entry's fields, in quotes. */
 export function preview(value) {
-  const text = [value].flat().map(shown).join(" ");
+  const text = textOf(value);
   return `“${text.slice(0, PREVIEW_LETTERS)}${text.length > PREVIEW_LETTERS ? " …" : ""}”`;
 }
+
+/** The start of a long value would hide a change further on. */
+const changeTo = (value) => (textOf(value).length > PREVIEW_LETTERS ? "has changed" : `is now ${preview(value)}`);
 
 export const expiryText = ({ ttl_ms: ttlMs }) => (ttlMs === null ? "never" : `in ${duration(ttlMs / 1000)}`);
 
@@ -37,7 +44,7 @@ export function changesBetween(before, after, first = []) {
     differs(contentOf) &&
       (values.length > 1
         ? `it now has ${values.length} siblings: ${values.slice(0, MEMBERS_MAX).join(", ")}`
-        : `the value is now ${values[0]}`),
+        : `the value ${changeTo(contentOf(after.siblings[0]))}`),
     values.length === 1 &&
       differs((one) => one.content_type) &&
       `the content type is now ${preview(after.siblings[0].content_type)}`,
@@ -74,7 +81,7 @@ function memberChanges(before, after, first) {
     const label = memberLabel(after.type, now ?? old);
     if (!now) return `${label} is ${after.members.length < after.count ? "no longer on this page" : "gone"}`;
     if (equal(old?.value, now.value)) return expiryChange(label, old, now);
-    return now.value === null ? `it now has ${label}` : `${label} is now ${preview(now.value)}`;
+    return now.value === null ? `it now has ${label}` : `${label} ${changeTo(now.value)}`;
   };
   return rowChanges([before.members, after.members], memberId, describe, first);
 }
@@ -91,18 +98,23 @@ function groupChanges(before, after) {
   return rowChanges([before.groups, after.groups], ({ name }) => escaped(name), describe);
 }
 
+/** Sentences about the attributes in which two reads of an item differ. */
+export function attributeChanges(before, after) {
+  const describe = (old, now) =>
+    !equal(old, now) && `the attribute ${shown((now ?? old)[0])} ${now ? changeTo(plain(now[1])) : "is gone"}`;
+  return rowChanges([before, after].map(Object.entries), ([name]) => name, describe)
+    .filter(Boolean)
+    .map(sentence);
+}
+
 /** Why the node has refused an edit of a key that exists, and what to do. `now` is shown already. */
-export function refusalText(edit, seen, now, fieldIds) {
+export function refusalText(error, edit, seen, now, fieldIds) {
   if (edit.new && seen.type === now.type) {
     const advice = TYPES[now.type].value ? " To change it, edit its row." : "";
-    return `Not done: ${memberLabel(now.type, edit)} exists already.${advice}`;
+    return refusedText(error, `${memberLabel(now.type, edit)} exists already.${advice}`);
   }
-  const isOnWholeKey = edit.action === "delete" || edit.action === "expire";
+  const isOnWholeKey = edit.context !== undefined;
   const changes = changesBetween(seen, now, fieldIds);
-  return [
-    "Not done: the key has changed since it was shown.",
-    ...(changes.length ? changes : [UNSEEN_CHANGE]),
-    "Check the current version, and try again.",
-    ...(isOnWholeKey ? ["For a key that keeps changing, use the Commands view."] : []),
-  ].join(" ");
+  const advice = isOnWholeKey ? " For a key that keeps changing, use the Commands view." : "";
+  return conflictText(error, "key", changes.length ? changes : [UNSEEN_CHANGE]) + advice;
 }

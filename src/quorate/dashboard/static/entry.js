@@ -2,17 +2,18 @@
 // The editor shows one version, `seen`, and every edit carries that. If another client changes the key, a notice
 // describes the change, but the editor keeps its version: a click must never apply to a value that has just appeared.
 
-import { accessTo, entryPath, get, send } from "./api.js";
+import { accessTo, entryPath, get } from "./api.js";
+import { conflictText, refusedText } from "./conflict.js";
 import { byId, h, say, show } from "./dom.js";
 import { draftsOf } from "./drafts.js";
 import { absenceText, changesBetween, expiryText, refusalText } from "./entry-changes.js";
 import { hideReplicas, showReplicas } from "./entry-replicas.js";
 import { drawEntry } from "./entry-view.js";
+import { editFailureText, isRemoval, sendEdit, showsEdit } from "./entry-writes.js";
 import { isBadBase64 } from "./fields.js";
 import { follow, isForbidden, refresh } from "./follow.js";
 import { readGroups } from "./groups.js";
 import { escaped, same, shown } from "./names.js";
-import { failureText } from "./outcome.js";
 
 const PAGE_ROWS = 100;
 const REQUESTS_MAX = 100; // For one page of a search.
@@ -132,13 +133,12 @@ function drawNews(changes) {
 
 /** Queue an edit that the user has made while `seen` was shown. */
 function submit(own, seen, edit, fieldIds) {
-  const removes = edit.action === "delete" || edit.action === "remove" || edit.value === null;
+  const removes = isRemoval(edit);
   const id = JSON.stringify([own.bucket, own.key, removes ? edit : fieldIds]);
   const outdated = removes ? [] : own.drafts.outdated(fieldIds);
   if (outdated.length) {
-    own.drafts.acknowledge(fieldIds);
-    const advice = "Compare your text with what is stored now, and save again to replace that.";
-    say(byId("entry-result"), `Not done: the ${outdated[0]} has changed since you began to type. ${advice}`, true);
+    own.drafts.revealConflicts(fieldIds);
+    say(byId("entry-result"), conflictText({}, outdated[0], []), true);
   } else if (isBadBase64(edit.value)) {
     say(byId("entry-result"), "Not saved: this value is binary, and your text is not valid base64.", true);
   } else if (!unsent.has(id)) {
@@ -158,26 +158,29 @@ async function apply(own, { seen, edit, fieldIds, removes, onSaved }) {
     else if (bad) say(byId("entry-result"), `${shown(own.key)}: ${text}`, true);
   };
   report("");
+  let done = removes ? "Deleted." : "Saved.";
   try {
-    await send("POST", entryPath(own.bucket, own.key), { edit });
+    if (await sendEdit(own, edit, fieldIds)) done += " Your attempts count as one.";
   } catch (error) {
     const hasChanged = error.status === 412 || error.document?.type?.endsWith(":wrong-type");
-    if (!hasChanged || !(await load(own))) return report(failureText(error, "Reload the key."), true);
-    own.drafts.acknowledge(fieldIds);
-    refresh();
-    return report(
-      own.seen.type === "none" ? `Not done. ${own.absence}` : refusalText(edit, seen, own.seen, fieldIds),
-      true,
-    );
+    if (!hasChanged || !(await load(own))) return report(editFailureText(error, edit), true);
+    if (!error.isRepeat || !showsEdit(own.seen, edit)) {
+      own.drafts.revealConflicts(fieldIds);
+      refresh();
+      const isGone = own.seen.type === "none";
+      return report(
+        isGone ? refusedText(error, own.absence.toLowerCase()) : refusalText(error, edit, seen, own.seen, fieldIds),
+        true,
+      );
+    }
   }
   onSaved();
   if (removes) own.latest = null; // The key has not expired.
   const isShown = await load(own);
   refresh();
-  const done = removes ? "Deleted." : "Saved.";
   if (own.error) return report(`${done} But the key cannot be read now: ${own.error.message}.`, true);
   const hasSibling = isShown && edit.action === "save" && own.seen.siblings.length > 1;
-  if (hasSibling) return report("Saved as a sibling, because another client has written too. Merge the values.");
+  if (hasSibling) return report("Saved as a sibling of a value that was written at the same time. Merge them.");
   const hasNewerText = !removes && fieldIds.some((id) => own.drafts.has(id));
   return report(hasNewerText ? `${done} What you have typed since is not saved yet.` : done);
 }

@@ -7,14 +7,21 @@ import { bytesOf } from "./names.js";
 export const KEYS_HINT = "Enter saves a single line, and Shift+Enter adds a line. Ctrl+Enter always saves.";
 const INVISIBLE = /[\x00-\x08\x0e-\x1f]/;
 
-/** A field for a value of any length. Browsers turn carriage returns into line feeds. */
-export function field(value, props) {
+/** `{text, binary, crlf}`: how a field shows a value. Browsers turn carriage returns into line feeds. */
+export function asText(value) {
   const crlf = typeof value === "string" && value.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(value);
   const binary = typeof value !== "string" || INVISIBLE.test(value) || (!crlf && value.includes("\r"));
-  const area = h("textarea", { spellcheck: "false", ...props });
-  area.value = binary
+  const text = binary
     ? (value.base64 ?? btoa(Array.from(bytesOf(value), (byte) => String.fromCharCode(byte)).join("")))
     : value;
+  return { text, binary, crlf };
+}
+
+/** A field for a value of any length. */
+export function field(value, props) {
+  const { text, binary, crlf } = asText(value);
+  const area = h("textarea", { spellcheck: "false", ...props });
+  area.value = text;
   const read = () =>
     binary ? { base64: area.value.replace(/\s/g, "") } : crlf ? area.value.replaceAll("\n", "\r\n") : area.value;
   return { area, read, binary };
@@ -50,6 +57,18 @@ export function form(props, submit, ...children) {
     onEnter(() => element.requestSubmit()),
   );
   return element;
+}
+
+/** Run `action`, and keep the user from typing into `element` until it has ended: that text would not be saved. */
+export async function whileInert(element, action) {
+  const focused = document.activeElement;
+  element.inert = true;
+  try {
+    return await action();
+  } finally {
+    element.inert = false;
+    if (document.activeElement === document.body) focused.focus({ preventScroll: true });
+  }
 }
 
 export const button = (id, text, click, look = "quiet") =>

@@ -38,9 +38,17 @@ export function plain(value, isNested = false) {
   return type === "NULL" ? "null" : type === "S" && isNested ? JSON.stringify(content) : String(content);
 }
 
-/** `{name, element, isEdited, read}`. `name` is null for an added row. `read()` gives the name and the value, which is the same object unless it was edited. */
-export function attributeRow(at, name, value, isKey, isNew) {
+export const typeNameOf = (value) => TYPES[Object.keys(value)[0]];
+
+/** The text in which an attribute value is edited. */
+export function sourceOf(value) {
   const [[type, content]] = Object.entries(value);
+  return type in EXAMPLES ? JSON.stringify(content) : content;
+}
+
+/** `{name, original, element, isEdited, read}`. `name` is null for an added row. `read()` gives the name and the value, which is the same object unless it was edited. */
+export function attributeRow(at, name, value, isKey, isNew) {
+  const [type] = Object.keys(value);
   const hasName = !isNew || isKey;
   const nameField = h("input", {
     id: `attribute-name-${at}`,
@@ -58,7 +66,7 @@ export function attributeRow(at, name, value, isKey, isNew) {
     { id: `attribute-type-${at}`, disabled: isKey, "aria-label": `Type of ${shown(name)}` },
     Object.entries(TYPES).map(([kind, label]) => h("option", { value: kind, selected: kind === type }, label)),
   );
-  const { area, read, binary } = field(type in EXAMPLES ? JSON.stringify(content) : content, {
+  const { area, read, binary } = field(sourceOf(value), {
     id: `attribute-value-${at}`,
     rows: 1,
     readonly: isKey && !isNew,
@@ -98,6 +106,7 @@ export function attributeRow(at, name, value, isKey, isNew) {
   const isEdited = () => area.value !== initial || typeField.value !== type;
   return {
     name: hasName ? name : null,
+    original: value,
     element,
     isEdited,
     read: () => [hasName ? name : nameField.value, isEdited() ? edited() : value],

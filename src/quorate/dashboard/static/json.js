@@ -6,6 +6,8 @@ const LETTERS_MAX = 500000;
 const DEPTH_MAX = 100;
 const TOKEN = /"(?:[^"\\]+|\\.)*"|[{}[\]]|[^\s{}[\],:"]+/g;
 
+export const equal = (one, other) => JSON.stringify(one) === JSON.stringify(other);
+
 export function isJson(text) {
   try {
     JSON.parse(text);

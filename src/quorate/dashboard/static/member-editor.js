@@ -44,7 +44,7 @@ function memberRow(type, member, index, editing) {
   const [id, label] = [memberId(member), memberLabel(type, member)];
   const change = (next) =>
     type === "list"
-      ? { action: "element", index: Number(name), seen: value, value: next }
+      ? { action: "element", index: Number(name), id: member.id, seen: value, value: next }
       : next === null
         ? { action: "remove", type, name, seen: value ?? "" }
         : { action: "set", type, name, seen: value, value: next };
@@ -101,7 +101,7 @@ const streamCell = (parts) =>
 /** `{cell, save}`: a member's editable value, and the button that appears once it is edited. */
 function valueCell(type, member, index, drafts, onSave) {
   const [id, label] = [memberId(member), memberLabel(type, member)];
-  const { area, read, binary, note } = drafts.bind({ id, label, initial: member.value }, (value) =>
+  const { area, read, binary, conflict } = drafts.bind({ id, label, initial: member.value }, (value) =>
     field(value, { id: `member-value-${index}`, rows: 1, "aria-label": `Value of ${label}` }),
   );
   const click = () => drafts.has(id) && onSave(read());
@@ -117,7 +117,7 @@ function valueCell(type, member, index, drafts, onSave) {
     area,
     binary && h("span", { class: "note" }, "base64 "),
     member.ttl_ms && h("span", { class: "note" }, `expires in ${duration(member.ttl_ms / 1000)}`),
-    note,
+    conflict,
     jsonDetails(member.value, { id: `member-json-${index}` }),
   );
   return { cell, save };

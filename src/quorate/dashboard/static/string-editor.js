@@ -82,7 +82,7 @@ function proposal(siblings) {
   }
   if (siblings.some(({ value, content_type: type }) => value === undefined || JSON_TYPE.test(type) || isJson(value)))
     return [byAge.at(-1), "This is the newest value."];
-  return [{ ...siblings.at(-1), value: siblings.map((sibling) => sibling.value).join("\n") }];
+  return [{ ...siblings.at(-1), value: [...new Set(siblings.map((sibling) => sibling.value))].join("\n") }];
 }
 
 /** JSON is shown formatted. The editor has the stored text, so that saving changes only what the user has changed. */
@@ -115,7 +115,7 @@ function withJsonView(tree, editor, drafts) {
  * `replaced`. */
 export function stringForm(sibling, context, { drafts, edit }, replaced) {
   const initial = contentOf(sibling);
-  const { area, read, binary, note } = drafts.bind(
+  const { area, read, binary, conflict } = drafts.bind(
     { id: "value", label: "value", initial, stored: replaced?.map(contentOf) ?? initial },
     (value) => field(value, { id: "value", rows: 7 }),
   );
@@ -135,7 +135,7 @@ export function stringForm(sibling, context, { drafts, edit }, replaced) {
     { class: "editor" },
     save,
     h("label", {}, binary ? "Value, in base64" : "Value", area),
-    note,
+    conflict,
     h("p", { class: "note writes" }, KEYS_HINT),
     h(
       "div",
@@ -143,6 +143,6 @@ export function stringForm(sibling, context, { drafts, edit }, replaced) {
       h("label", { class: "grow" }, "Content type", type.area),
       h("button", { id: "save", class: "writes" }, replaced ? "Replace the siblings" : "Save"),
     ),
-    type.note,
+    type.conflict,
   );
 }

@@ -8,6 +8,7 @@ import { editItem } from "./item.js";
 import { plain } from "./item-attributes.js";
 import { itemCountOf } from "./item-count.js";
 import { shown, TABLE_PREFIX } from "./names.js";
+import { mayBeDone } from "./outcome.js";
 import { drawSchema, indexesOf, keysOf, shapeOf, typeOf } from "./table-schema.js";
 
 const PAGE_ITEMS = 50;
@@ -19,6 +20,7 @@ const PREVIEW_LETTERS = 200;
 const POLL_MS = 3000;
 const COUNT_POLL_MS = 30000; // Counting scans the items.
 const itemCount = h("span");
+const statements = new Map(); // What the user has typed, by table.
 let current = null; // The table's description.
 let opened = null; // The name of the table. Replies for another one are dropped.
 let latestCount = null; // Replies for earlier counts are dropped.
@@ -40,6 +42,7 @@ export function setUpTables() {
     "keydown",
     onEnter(() => byId("statement-form").requestSubmit()),
   );
+  byId("statement").addEventListener("input", ({ target }) => statements.set(opened, target.value));
   byId("query-index").addEventListener("change", drawQueryFields);
   byId("items-more").addEventListener("click", () => load(result));
   byId("item-new").addEventListener(
@@ -112,7 +115,7 @@ function begin() {
   const indexes = indexesOf(current);
   itemCount.textContent = "…";
   drawCount();
-  byId("statement").value = `SELECT * FROM ${quoted(opened)}`;
+  byId("statement").value = statements.get(opened) || `SELECT * FROM ${quoted(opened)}`;
   show(
     byId("query-index"),
     h("option", { value: "" }, "the table"),
@@ -202,7 +205,7 @@ async function read(own, wanted, isWanted) {
       own.isOwn = page.ConsumedCapacity.TableName === opened; // A statement can name any table.
     }
   } catch (error) {
-    own.error = !own.isRead && [0, 500].includes(error.status) ? `Outcome unknown: ${error.message}` : error.message;
+    own.error = !own.isRead && mayBeDone(error) ? `Outcome unknown: ${error.message}` : error.message;
     own.isRefused = error.status === 400;
   }
 }
