@@ -28,7 +28,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     keys: int = 5
     """Number of hot keys in each of the three buckets."""
     durability: Durability | None = None
-    """The durability mode of the buckets. None: the seed chooses, usually `fsync`."""
+    """The durability mode of the buckets. None: the default, `fsync`, though most workloads give some seeds `os`."""
     faults: tuple[str, ...] = KINDS
     """The kinds of faults that may occur. The seed chooses among them."""
     cold_keys: int = 40

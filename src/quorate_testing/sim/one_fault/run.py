@@ -93,7 +93,8 @@ class OneFaultSimulation:
         hosts = [member.host for member in members]
         self._hosts = [[one.number for one in members if one.host == host] for host in dict.fromkeys(hosts)]
         metadata = new_metadata(CLUSTER_ID, members, PARTITIONS, as_redis)
-        metadata = with_defaults(metadata, durability=options.durability)
+        if options.durability:
+            metadata = with_defaults(metadata, durability=options.durability)
         self.cluster = Cluster(
             nodes=len(members),
             defaults=metadata.buckets.properties(DEFAULTS),

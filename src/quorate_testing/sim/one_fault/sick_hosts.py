@@ -9,13 +9,10 @@ from itertools import count, pairwise
 from math import inf
 from typing import Final
 
-from msgspec.structs import replace
-
 from quorate.base import steps
 from quorate.base.errors import StorageError
 from quorate_testing.sim.base.fault_kinds import DISK_ERROR, READ_ONLY, SLOW_DISK
 from quorate_testing.sim.base.history import Violation
-from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.base.trace import KIND_FAULT, KIND_RESULT
 from quorate_testing.sim.faults.failing_disks import INPUT_OUTPUT_ERROR, NO_SPACE, WRITE_OPERATIONS
@@ -44,9 +41,6 @@ _PROBES: Final = ("SET @ v", "GET @", "INCR @n", "HSET @h f v", "MULTI; INCR @m;
 
 class SickHostSimulation(OneFaultSimulation):
     fault_kinds = (DISK_ERROR, READ_ONLY, FAR_HOST, FLAPPING_HOST, FAR_HOSTS, SLOW_DISK)
-
-    def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
-        super().__init__(seed, replace(options, durability=options.durability or "fsync"), transcript)
 
     def _boot(self) -> None:
         super()._boot()
