@@ -28,6 +28,7 @@ from quorate.metadata.bucket_epochs import (
     Loss,
     LossReason,
     Undo,
+    is_wildcard,
     names_matching,
 )
 from quorate.metadata.contents import ClusterMetadata
@@ -172,6 +173,8 @@ class KeptVersions:
                 new = replace(new, previous=old.previous, undo=number, flushed_again=True)
             elif is_covered(name):
                 new = replace(new, previous=old.live, undo=version, flushed_again=False)
+            elif name in emptied.buckets and self._only_inherits_flush(name, counts):
+                new = new.without_previous()  # It is spared. Its new entry must not outlast the flush that it names.
             entries[name] = new
         undos[version] = self.with_size(
             undo, counts.live, lambda name: is_covered(name) and not choice.keeps_older(name)
@@ -188,6 +191,14 @@ class KeptVersions:
             epochs = with_losses(epochs, [self._loss(version, lost, unkept, "smaller")])
         epochs = self.noting_losses(epochs, "replaced", counts.previous)
         return KeptVersions(self._buckets, epochs, self._evicts_any_key)._within_limits(version)
+
+    def _only_inherits_flush(self, name: bytes, counts: EpochCounts) -> bool:
+        """True if the bucket shares the entry of a flush that removed none of its keys, as a later table does."""
+        undo = self.epochs.undo_of(name)
+        if name in self.epochs.buckets or is_wildcard(name) or undo is None or not undo.by.is_flush:
+            return False
+        is_counted = counts.previous.is_complete and counts.epochs.entry(name) == self.epochs.entry(name)
+        return is_counted and not counts.previous.by_bucket.get(name)
 
     def _loss(self, number: int, undo: Undo, names: list[bytes], reason: LossReason) -> Loss:
         return new_loss(number, undo, names, reason, max(map(self.undo_s, names)))

@@ -443,6 +443,18 @@ def test_a_key_counts_although_its_first_replica_has_missed_it():
     assert [one["keys"] for one in cluster.undos()] == [1]
 
 
+def test_a_table_that_was_created_after_a_flush_does_not_keep_that_flush_listed():
+    cluster = UndoCluster()
+    cluster.fill("a", 3)
+    cluster.flush()
+    cluster.create({"pk": "S"})
+    second = cluster.fill("a", 20)
+    cluster.flush()
+    assert [(one["buckets"], one["keys"]) for one in cluster.undos()] == [(["*"], 20)]
+    cluster.undo_latest()
+    assert cluster.ask("ListTables")["TableNames"] == [TABLE] and cluster.names() >= second
+
+
 def test_a_rollback_does_not_hide_a_protected_table():
     cluster = UndoCluster()
     before = cluster.fill("a", 3)
