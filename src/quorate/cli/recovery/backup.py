@@ -81,6 +81,8 @@ folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 _REPLY_TIMEOUT_S: Final = 3.0
 """The timeout for the requests that pause transactions. It must be shorter than the pause, or the pause would expire
 while this command waits for a reply."""
+_SYNC_TIMEOUT_S: Final = 8.0
+"""A node replies once it has synced, or after 6 s, when it knows that its disk hangs."""
 _RENEW_INTERVAL_S: Final = 1.0
 
 
@@ -200,10 +202,10 @@ def create_command(
     if key is None and isinstance(folder, Path) and (holders := _holders_of_encrypted_backups(members, cluster, path)):
         reason = f"{path} has encrypted backups on {holders[0]}. Add --key-file, or choose another folder"
         refused = {member.name: PartStatus("failed", reason=reason) for member in members}
-        written = _Written(_new_id(cluster), began, refused, set())
+        written = _Written(_new_id(cluster), began, refused, {})
     else:
         written = _BackupWriter(cluster, everyone, members, path, key).write(start, begins_history)
-    backup_id, parts, silent = written.id, written.parts, written.silent
+    backup_id, parts = written.id, written.parts
     document = _summarise_parts(parts, region)
     document.id, document.folder, document.key_id = backup_id, path, None if key is None else key.id
     document.seconds = round(time.monotonic() - began, 1)
@@ -212,7 +214,7 @@ def create_command(
             list(
                 pool.map(
                     partial(_record_good_backup, cluster, backup_id),
-                    [one for one in everyone if one.name not in silent],
+                    [one for one in everyone if one.name not in written.left_out],
                 )
             )
     if written.has_history and document.is_usable:
@@ -277,8 +279,8 @@ class _Written(NamedTuple):
     id: str
     began: float
     parts: dict[str, PartStatus]
-    silent: set[str]
-    """The nodes that did not answer."""
+    left_out: dict[str, str]
+    """The nodes that are sick or did not answer, each with the reason."""
     has_history: bool = False
     """True if the cluster keeps its history in the same destination."""
 
@@ -321,9 +323,9 @@ class _BackupWriter:
     def _write_plain(self, start: StartBackup) -> _Written:
         backup_id, began, copied = _new_id(self.cluster), time.monotonic(), threading.Event()
         start = replace(start, id=backup_id)
-        with transactions_paused(self.everyone, self.cluster, copied) as silent:
-            parts = _write_parts(self.members, self.cluster, start, self.key, silent, copied)
-        return _Written(backup_id, began, parts, silent)
+        with transactions_paused(self.everyone, self.cluster, copied) as left_out:
+            parts = _write_parts(self.members, self.cluster, start, self.key, left_out, copied)
+        return _Written(backup_id, began, parts, left_out)
 
 
 def _new_id(cluster: Cluster) -> str:
@@ -352,12 +354,12 @@ def _write_parts(
     cluster: Cluster,
     start: StartBackup,
     key: BackupKey | None,
-    silent: set[str],
+    left_out: dict[str, str],
     copied: threading.Event,
 ) -> dict[str, PartStatus]:
-    """Have all members except the `silent` ones write their parts of the backup, and return each member's result. Set
+    """Have all members except those `left_out` write their parts of the backup, and return each member's result. Set
     `copied` once all have copied their stores."""
-    found: dict[str, PartStatus] = {name: PartStatus("failed", reason="the node did not answer") for name in silent}
+    found = {name: PartStatus("failed", reason=reason) for name, reason in left_out.items()}
     names = [member.name for member in members]
     showing = threading.Lock()
     with local_job("backup", "bytes") as show, ThreadPoolExecutor(min(len(members), CONCURRENT_NODES_MAX)) as pool:
@@ -385,7 +387,7 @@ def _write_parts(
             except QuorateError as error:
                 on_progress(member.name, PartStatus("failed", reason=str(error)))
 
-        list(pool.map(follow, [member for member in members if member.name not in silent]))
+        list(pool.map(follow, [member for member in members if member.name not in left_out]))
     return {name: found[name] for name in names}
 
 
@@ -611,40 +613,45 @@ def _print_verified(document: _StoredBackup) -> None:
 
 
 @contextmanager
-def transactions_paused(members: list[Member], cluster: Cluster, copied: threading.Event) -> Iterator[set[str]]:
-    """Pause transactions until `copied` is set. Yield the members that did not answer, which must not write a part."""
+def transactions_paused(members: list[Member], cluster: Cluster, copied: threading.Event) -> Iterator[dict[str, str]]:
+    """Pause transactions until `copied` is set. Yield the members that must not write a part, each with the reason."""
+    left_out: dict[str, str] = {}
     with ThreadPoolExecutor(len(members)) as pool:
-        # A node that finds its disk hung refuses the next stage, and so does not prolong the pause.
-        list(pool.map(partial(_send_pause_stage, "SYNC", cluster), members))
-        answers = list(pool.map(partial(_send_pause_stage, "DRAIN", cluster), members))
-        if not any(answer and answer.needed for answer in answers):
-            yield set()
-            return
-        drained = [member for member, answer in zip(members, answers, strict=True) if answer is not None]
-        answers = list(pool.map(partial(_send_pause_stage, "FREEZE", cluster), drained))
-        frozen = {member.name for member, answer in zip(drained, answers, strict=True) if answer is not None}
+
+        def enter(stage: str) -> list[Pause]:
+            """Take the remaining members to `stage`. One that fails is not asked again, or it would delay the rest."""
+            asked = [member for member in members if member.name not in left_out]
+            answers = list(pool.map(partial(_send_pause_stage, stage, cluster), asked))
+            left_out.update({one.name: why for one, why in zip(asked, answers, strict=True) if isinstance(why, str)})
+            return [answer for answer in answers if isinstance(answer, Pause)]
 
         def keep_paused(member: Member) -> None:
             while not copied.wait(_RENEW_INTERVAL_S):
                 _send_pause_stage("RENEW", cluster, member)
             _send_pause_stage("END", cluster, member)
 
+        enter("SYNC")  # Find the sick and the silent members before anything is paused.
+        if not any(answer.needed for answer in enter("DRAIN")):
+            yield left_out
+            return
+        drained = [member for member in members if member.name not in left_out]
+        enter("FREEZE")
         for member in drained:
             pool.submit(keep_paused, member)
         try:
-            yield {member.name for member in members} - frozen
+            yield left_out
         finally:
             copied.set()
 
 
-def _send_pause_stage(stage: str, cluster: Cluster, member: Member) -> Pause | None:
-    """Send one `stage` of the pause to `member`. Return its reply, or None if it did not answer."""
+def _send_pause_stage(stage: str, cluster: Cluster, member: Member) -> Pause | str:
+    """Send one `stage` of the pause to `member`. Return its reply, or why it has not entered that stage."""
     try:
-        with cluster.at(member).link(_REPLY_TIMEOUT_S) as link:
+        with cluster.at(member).link(_SYNC_TIMEOUT_S if stage == "SYNC" else _REPLY_TIMEOUT_S) as link:
             return link.call(PauseTransactions(stage))
     except Forbidden:
         raise
     except CallerError:  # This node cannot write backups, so it needs no pause.
         return Pause(False)
-    except QuorateError:
-        return None
+    except QuorateError as error:
+        return str(error)

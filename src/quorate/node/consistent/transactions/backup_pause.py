@@ -3,7 +3,7 @@
 A transaction stores *intents* (pending writes) in its keys, and a *commit record* in one key, its *primary*
 (`values.transactions.protocol`). The nodes make their copies at different moments. If no intent or commit record
 changes during that time, a restore can resolve every intent by its primary. `quorate backup` takes all nodes through
-these stages:
+these stages, apart from those that are down or sick (`server.backups.service`):
 
 1. `drain`: no commit begins, and those in flight finish. So few intents remain, which could block other requests during
    the pause.
