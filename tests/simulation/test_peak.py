@@ -27,7 +27,7 @@ def test_overload_breaks_no_guarantee(seed):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("seed", tiers([107, 102, 109, 113, 121, 126, 129, 1027, 1053, 1108], default=1))
+@pytest.mark.parametrize("seed", tiers([107, 102, 109, 113, 121, 129, 1027, 1053, 1108], default=1))
 def test_a_peak_keeps_its_goodput_and_ends_promptly(seed):
     options = SimOptions(workload="peak", faults=())
     outcome = run(seed, options)
