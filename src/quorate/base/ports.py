@@ -129,6 +129,9 @@ class Transport(Protocol):
     def waiting_bytes(self, member: int) -> int:
         """Return the approximate number of bytes that are queued for `member`."""
 
+    def arriving_bytes(self, member: int) -> int:
+        """Return the size of the frame from `member` that has partly arrived, or 0 if there is none."""
+
     def set_members(
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
     ) -> None:

@@ -53,6 +53,11 @@ class FrameReader:
         self._partial_frame = bytearray()
         """The start of an incomplete frame."""
 
+    def arriving_bytes(self) -> int:
+        """Return the length of the incomplete frame, or 0 if there is none."""
+        start = self._partial_frame[:_LENGTH_BYTES]
+        return int.from_bytes(start, "big") if len(start) == _LENGTH_BYTES else 0
+
     def frames(self, chunk: bytes) -> Iterator[tuple[float, Body]]:
         """Yield (sent_ms, body) for each frame that `chunk` completes. Consume all of them before passing the next
         chunk.
@@ -87,7 +92,7 @@ class FrameReader:
         elif at:
             self._partial_frame = data[at:]
         if len(self._partial_frame) >= _LENGTH_BYTES:
-            length = int.from_bytes(self._partial_frame[:_LENGTH_BYTES], "big")
+            length = self.arriving_bytes()
             if not _TIMESTAMP_BYTES < length <= self.limit_bytes:
                 raise self._bad_length_error(length)
 

@@ -1,16 +1,20 @@
-"""A request without a time limit of its own succeeds while its quorum is slow, and a late acknowledgement counts."""
+"""A request without a time limit of its own succeeds while its quorum is slow, or its reply is large."""
+
+from functools import partial
+from random import Random
 
 import pytest
 
 from quorate.base.admission.limit import PEER, Limit
 from quorate.base.failure import Failure
-from quorate.base.limits import COMMAND_WAIT_MS_MAX, KIB, REQUEST_TIMEOUT_DEFAULT_MS
+from quorate.base.limits import COMMAND_WAIT_MS_MAX, KIB, MIB, REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.dynamo.quorum.messages import WriteReply
-from quorate.dynamo.requests import PutResult
+from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.node.queries.indexes.messages import IndexReply
 from quorate.node.queries.listing.messages import ScanReply
 from quorate.values.plain.operations import running_ms, with_forwarded_age
 from quorate.values.requests import PutRequest
+from tests.support.clusters.narrow_cluster import NarrowCluster
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.slow_syncs import slow_down_disks
 from tests.support.clusters.table_cluster import TABLE, TableCluster, item, values
@@ -133,3 +137,39 @@ def test_a_query_waits_longer_after_slow_quorums(query):
     for key in (b"a", b"b"):
         assert isinstance(cluster.put(1, key, b'{"n": 1}'), PutResult)
     assert sorted(cluster.call(1, query)[1]) == [b"a", b"b"]
+
+
+LARGE_VALUE = Random(1).randbytes(8 * MIB)
+
+
+def cluster_with_a_large_value(conflicts, is_reader_a_replica):
+    """Return a cluster, and a node that lacks the value of `b:k`, behind a link that needs 1.3 s for it."""
+    options = {"far": (), "way_ms": 0.1, "size": 4, "regions": ("",), "anti_entropy": False}
+    cluster = NarrowCluster(6.5e6, f"conflicts={conflicts}", **options)
+    cluster.talking.update(cluster.nodes)
+    reader = cluster.second if is_reader_a_replica else cluster.fallback
+    transmit = cluster.transmit
+    cluster.transmit = lambda sender, target, message: None if target == reader else transmit(sender, target, message)
+    assert isinstance(cluster.put(cluster.first, b"k", LARGE_VALUE), PutResult)
+    cluster.transmit, cluster.far = transmit, (reader,)
+    return cluster, reader
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_reader_a_replica", [False, True])
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_a_get_waits_for_a_large_value_on_a_slow_link(conflicts, is_reader_a_replica):
+    cluster, reader = cluster_with_a_large_value(conflicts, is_reader_a_replica)
+    result = cluster.call(partial(cluster.nodes[reader].get, GetRequest(b"b", b"k")))
+    assert not isinstance(result, Failure) and result.siblings[0].value == LARGE_VALUE
+    assert cluster.bytes_by_kind["ForwardReply"] < 2 * len(LARGE_VALUE), "no second replica was asked for a copy"
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_reader_a_replica", [False, True])
+@pytest.mark.parametrize("conflicts", ["siblings", "none"])
+def test_a_large_reply_does_not_extend_a_clients_own_limit(conflicts, is_reader_a_replica):
+    cluster, reader = cluster_with_a_large_value(conflicts, is_reader_a_replica)
+    began_ms = cluster.world.now_ms
+    assert isinstance(cluster.call(partial(cluster.nodes[reader].get, GetRequest(b"b", b"k", timeout_ms=500))), Failure)
+    assert cluster.world.now_ms - began_ms < 600

@@ -32,6 +32,7 @@ class NarrowCluster(RedisCluster):
         """The mean of a random delay of each frame, as on busy hosts."""
         self._open_frames: dict[tuple[int, int], list[PeerMessage]] = {}
         self._arrival_us: dict[tuple[int, int], int] = {}
+        self._arriving_bytes: dict[tuple[int, int], int] = {}
         self._random = Random(1)
         super().__init__(*properties, **{"size": 6, "regions": ("eu", "us"), "places": {0: "far"}, **more})
         self.world.run(2_000)
@@ -47,6 +48,9 @@ class NarrowCluster(RedisCluster):
             self.world.at(0, lambda: self.end_frame(sender, target))
         self._open_frames.setdefault((sender, target), []).append(message)
 
+    def arriving_bytes(self, sender: int, target: int) -> int:
+        return self._arriving_bytes.get((sender, target), 0)
+
     def end_frame(self, sender: int, target: int) -> None:
         """Send the queued messages. As with the real transport, they all arrive with the last byte."""
         if (sender, target) not in self._open_frames:
@@ -61,13 +65,18 @@ class NarrowCluster(RedisCluster):
         self.suspicions.update((sender, other) for other in self.nodes[sender].peers.detector.suspects)
         self.frames[sender, target, "sent"] += 1
 
+        def begin_arriving() -> None:
+            self._arriving_bytes[sender, target] = len(frame)
+
         def deliver() -> None:
+            self._arriving_bytes.pop((sender, target), 0)
             if self.linked(sender, target):
                 self.heard_ms[target, sender] = self.world.now_ms
                 self.frames[target, sender, "received"] += 1
                 for message in CODEC.decode(frame):
                     self.nodes[target].on_message(sender, message, (arrival_us - now_us) / 1000 - self.way_ms)
 
+        self.world.loop.at(arrival_us - int(1e6 * len(frame) / self.inward.bytes_per_s), begin_arriving)
         self.world.loop.at(arrival_us, deliver)
 
     def call(self, *arguments: Any) -> Any:

@@ -122,6 +122,9 @@ class Wire:
     def waiting_bytes(self, member: int) -> int:
         return self._cluster.waiting_bytes.get((self._number, member), 0)
 
+    def arriving_bytes(self, member: int) -> int:
+        return self._cluster.arriving_bytes(member, self._number)
+
     def set_members(
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
     ) -> None:
@@ -439,6 +442,10 @@ class SmallCluster:
 
         way_ms = self.one_way_ms(sender, target)
         self.world.at(max(way_ms, self.delay_ms.get(sender, 1), self.delay_ms.get(target, 1)), deliver)
+
+    def arriving_bytes(self, sender: int, target: int) -> int:
+        """Messages arrive whole, unless a subclass limits the bandwidth."""
+        return 0
 
     def end_frame(self, sender: int, target: int) -> None:
         """Do nothing, because each message travels alone here."""

@@ -68,6 +68,9 @@ class FaultyTransport:
     def waiting_bytes(self, member: int) -> int:
         return self._inner.waiting_bytes(member)
 
+    def arriving_bytes(self, member: int) -> int:
+        return self._inner.arriving_bytes(member)
+
     def set_members(
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
     ) -> None:

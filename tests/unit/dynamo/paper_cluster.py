@@ -48,6 +48,9 @@ class Wire:
     def waiting_bytes(self, member):
         return 0
 
+    def arriving_bytes(self, member):
+        return 0
+
 
 class PaperCluster:
     def __init__(self):

@@ -308,3 +308,12 @@ def test_a_codec_refuses_the_messages_of_modules_that_it_was_not_given() -> None
     assert codec.decode(encode_messages([gossip_messages.Probe(7)])) == [gossip_messages.Probe(7)]
     with pytest.raises(PeerError):
         codec.decode(encode_messages([WriteReply(7, 0)]))
+
+
+def test_the_size_of_a_frame_is_known_while_it_arrives() -> None:
+    reader, frame = FrameReader(MIB), frame_header(100, 0.0) + bytes(100)
+    sizes = []
+    for chunk in (frame[:3], frame[3:50], frame[50:]):
+        list(reader.frames(chunk))
+        sizes.append(reader.arriving_bytes())
+    assert sizes == [0, len(frame) - 4, 0]

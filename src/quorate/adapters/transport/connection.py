@@ -325,6 +325,9 @@ class PeerConnection:
 
     # Receiving.
 
+    def arriving_bytes(self) -> int:
+        return self._frame_reader.arriving_bytes()
+
     def _on_handshake_frame(self, sent_ms: float, body: Body) -> None:
         self._frame_age.of(sent_ms, self.received_ms)
         answer = self._handshake.receive(body)

@@ -233,6 +233,10 @@ class TcpTransport:
         connection = self.connections.get(member)
         return 0 if connection is None else connection.output_bytes()
 
+    def arriving_bytes(self, member: int) -> int:
+        connection = self.connections.get(member)
+        return 0 if connection is None else connection.arriving_bytes()
+
     def set_members(
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
     ) -> None:

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.failure import Code, Failure, FailureKind
-from quorate.base.limits import CATCH_UP_PAUSE_MS, RECONNECT_DELAY_MAX_MS
+from quorate.base.limits import BYTES_PER_MS_MIN, CATCH_UP_PAUSE_MS, COMMAND_WAIT_MS_MAX, MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
 from quorate.dynamo.gossip.failure_detector import FailureDetector
@@ -27,6 +27,8 @@ RETURN_MS: Final = 2 * RECONNECT_DELAY_MAX_MS
 """A member that has reconnected to this node may need this long to reach all others."""
 PROBATION_MS: Final = 60_000.0
 """A member that has recovered gets no lead from a working leader for this long, because it may relapse."""
+_LARGE_FRAME_BYTES: Final = 2 * MIB
+"""The usual time limit is ample for a smaller reply."""
 
 
 class Peers:
@@ -175,6 +177,19 @@ class Peers:
                 if member in distant:
                     longest_ms = max(longest_ms, distant[member])
         return longest_ms
+
+    def transfer_ms(self, members: Iterable[int], waited_ms: float) -> int:
+        """Return how much longer a request should wait, because a large frame is arriving from one of `members`.
+
+        That may be its reply, whose size was unknown when its limit was set. Returns 0 if there is no such frame.
+        """
+        size_bytes = 0
+        for member in members:
+            if member not in self.detector.silent:
+                size_bytes = max(size_bytes, self._ports.transport.arriving_bytes(member))
+        if size_bytes < _LARGE_FRAME_BYTES:
+            return 0
+        return max(0, min(size_bytes // BYTES_PER_MS_MIN, int(COMMAND_WAIT_MS_MAX - waited_ms)))
 
     def send(self, member: int, message: PeerMessage) -> bool:
         """Queue `message`. Returns False if there is no connection, or its buffer is full."""

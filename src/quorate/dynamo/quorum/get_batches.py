@@ -40,6 +40,7 @@ class BatchedGet(BatchedRequest):
         job = self.job
         get = batch.operations.new_get(job.bucket, job.placement, job.key, _BATCH_READ_QUORUM, job.timeout_ms, outcomes)
         get.may_wait = not job.is_routed
+        get.may_extend = isinstance(job, Get) and not job.request.timeout_ms
         get.take_over(batch.version, batch.member, self.digest, self.body, self.reply)
         return get.id
 

@@ -88,6 +88,8 @@ class GetOperation:
         """True once the client has its reply, or this get has been abandoned."""
         self.may_wait = False
         """True if the get is retried when it fails because replicas are catching up. False for a forwarded get."""
+        self.may_extend = False
+        """True if the get outlasts its limit while a large record arrives. False if its caller has set the limit."""
         self.is_far = False
         """True if the replicas are in another region. They then send whole records, and are not repaired."""
         self.accepts_unsynced = False
@@ -346,6 +348,8 @@ class GetOperation:
         now_ms = ports.clock.monotonic_ms()
         waited_ms = now_ms - self.outcomes.started_ms
         self.outcomes.report_timeouts(self.tally.awaited, now_ms)
+        if waited_ms >= self.timeout_ms and self.may_extend:
+            self.timeout_ms += peers.transfer_ms(self.tally.awaited + self.fetching, waited_ms)
         if waited_ms < self.timeout_ms and not (self.answered and waited_ms >= retry_ms):
             self._on_slow(waited_ms, hedge_ms, retry_ms)
         elif self.tally.on_deadline() == FAIL:
@@ -374,6 +378,10 @@ class GetOperation:
 
     def _remaining_ms(self) -> float:
         return self.timeout_ms - (self.parts.ports.clock.monotonic_ms() - self.outcomes.started_ms)
+
+    def _limit_to_ask_for(self) -> int:
+        """The `timeout_ms` of a request that continues this get."""
+        return 0 if self.may_extend else max(1, int(self._remaining_ms()))
 
     # --- Merging and replying ---
 
@@ -469,7 +477,8 @@ class GetOperation:
         if self.may_wait and failure.is_worth_retrying_within(left_ms):
             _, bucket, key = split_storage_key(self.key)
             limit = Limit(parts.ports.clock, CLIENT, left_ms)
-            again = partial(self.restart, GetRequest(bucket, key, self.tally.needed), self.reply, limit)
+            request = GetRequest(bucket, key, self.tally.needed, self._limit_to_ask_for())
+            again = partial(self.restart, request, self.reply, limit)
             parts.ports.scheduler.call_later(failure.retry_after_ms, again)
         else:
             self.reply(parts.load.count_failed_get(failure))
@@ -504,7 +513,7 @@ class GetOperation:
         _, bucket, key = split_storage_key(self.key)
         r = parts.view.bucket(bucket).r_after_restart(self.tally.needed, self.bucket)
         limit = Limit(parts.ports.clock, CLIENT, max(1, int(self._remaining_ms())))
-        self.restart(GetRequest(bucket, key, r), self.reply, limit)
+        self.restart(GetRequest(bucket, key, r, self._limit_to_ask_for()), self.reply, limit)
 
     def _abandon(self) -> None:
         """End this operation without a reply."""

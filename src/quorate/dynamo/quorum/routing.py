@@ -73,6 +73,7 @@ class Routing[P: AnyPut]:
     def _coordinate_get(self, get: Get) -> None:
         operation = self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms)
         operation.may_wait = not get.is_routed
+        operation.may_extend = not get.request.timeout_ms
         operation.start(get.reply)
 
     def _forward_get(self, get: Get) -> None:
@@ -95,7 +96,9 @@ class Routing[P: AnyPut]:
         # This node's own empty answer counts towards r. If it cannot hold hints for the key (say, it is in another
         # region), that answer means nothing, so require one more.
         r = get.r if placement.may_act_as_fallback else get.r + 1
-        self.new_get(get.bucket, placement, get.key, r, get.timeout_ms).start(get.reply)
+        operation = self.new_get(get.bucket, placement, get.key, r, get.timeout_ms)
+        operation.may_extend = not get.request.timeout_ms
+        operation.start(get.reply)
 
     # --- Puts ---
 

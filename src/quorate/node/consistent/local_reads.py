@@ -86,6 +86,7 @@ class LocalGet(GetOperation):
         super().__init__(node.parts, restart, get.bucket, get.placement, get.key, 1, get.timeout_ms)
         self._node: Final = node
         self._request: Final = get.request
+        self.may_extend = not get.request.timeout_ms
 
     def _read_local_record(self) -> int:
         if self.placement.coordinates:

@@ -137,6 +137,10 @@ class SimTransport:
     def waiting_bytes(self, member: int) -> int:
         return 0
 
+    def arriving_bytes(self, member: int) -> int:
+        """Simulated frames arrive whole."""
+        return 0
+
     def set_members(
         self, members: Sequence[Member], departed: Sequence[Departed] = (), lingering: Sequence[int] = ()
     ) -> None:

@@ -95,7 +95,9 @@ class ConsensusGet(GetOperation):
         self._abandon()
         _, name, own_key = split_storage_key(self.key)
         bucket = self.node.view.bucket(name)
-        request = GetRequest(name, own_key, r_without_lease(bucket.properties), is_internal=self.is_internal)
+        request = GetRequest(
+            name, own_key, r_without_lease(bucket.properties), self._limit_to_ask_for(), self.is_internal
+        )
         get = Get(bucket, request, self.reply, limit)
         get.timeout_ms = left_ms
         self._read_at_leader(get)

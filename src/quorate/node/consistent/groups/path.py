@@ -122,6 +122,7 @@ class GroupPath(Path[Put[WriteRequest]]):
         else:
             operation = self.new_get(get.bucket, get.placement, get.key, get.r, get.timeout_ms)
             operation.is_internal = get.request.is_internal
+            operation.may_extend = not get.request.timeout_ms
             operation.start(get.reply)
 
     def _forward_get(self, get: Get) -> None:
