@@ -58,6 +58,24 @@ def duration_text(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
+def size_text(size_bytes: int | None) -> str:
+    """Format a size for people: 1536 becomes "1.5 KiB"."""
+    if size_bytes is None:
+        return "–"
+    size = float(size_bytes)
+    for unit in ("bytes", "KiB", "MiB"):
+        if size < 1024:
+            return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:.1f} GiB"
+
+
+def keys_text(count: int, is_complete: bool = True) -> str:
+    if not is_complete and not count:
+        return "an unknown number of keys"
+    return f"{'' if is_complete else 'at least '}{count:,} {'key' if count == 1 else 'keys'}"
+
+
 def names_text(names: Sequence[str]) -> str:
     """Join node names, as in "n1, n2, n3". A long list is shortened to its first names."""
     if len(names) <= NAMES_SHOWN_MAX:

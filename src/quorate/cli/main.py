@@ -20,6 +20,7 @@ from quorate.base.errors import QuorateError
 from quorate.base.plain_text import printable
 from quorate.cli.common.repeated_options import check_repeated_options
 from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, exit_code
+from quorate.cli.option_advice import with_option_advice
 from quorate.net.address import without_passwords
 
 COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
@@ -188,7 +189,7 @@ def run(arguments: list[str]) -> int:
 
 
 def report(error: QuorateError, as_json: bool) -> None:
-    text = without_passwords(str(error))
+    text = without_passwords(with_option_advice(error))
     if as_json:
         kind = type(error).__name__
         click.echo(json.dumps({"error": text, "kind": kind, "exit_code": exit_code(error)}), err=True)

@@ -11,7 +11,7 @@ change needs all members to be reachable.
 
 Only a ring change can be undone. So buckets with the property `undo` take the cheap paths only if the flush would keep
 nothing anyway (`metadata.undo`). Otherwise one ring change empties the buckets of both kinds, before any key is
-deleted.
+deleted. If that change is impossible, the flush is refused.
 """
 
 from collections import Counter
@@ -20,7 +20,7 @@ from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from quorate.base import databases, steps
-from quorate.base.failure import Code, Failure
+from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, BATCH_KEY_PREFIX, DEFAULT_BUCKET, split_name
 from quorate.data import events
 from quorate.data.fan_out import for_each
@@ -33,6 +33,7 @@ from quorate.data.types import generic
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.notifications.protocol import TRACKS
 from quorate.interface.store import Admin, Store
+from quorate.interface.undo import RemovalForecast
 from quorate.metadata.bucket_epochs import Author, is_wildcard, names_matching, wildcard_name
 from quorate.metadata.undo import KeyCounts
 from quorate.values.requests import PutRequest
@@ -96,11 +97,18 @@ class Flush:
             await steps.Wait[None](self._cluster.quotas.refresh)
         return Flushed(deleted, self._dropped_buckets)
 
+    async def forecast(self) -> RemovalForecast:
+        """Compute what `run` would do, and change nothing."""
+        forecast = partial(self._cluster.admin.undo.forecast_removal, *self._select_buckets(True, False), self._by)
+        result: RemovalForecast | Failure = await steps.Wait(forecast)
+        if isinstance(result, Failure):
+            raise Failed(result)
+        return result
+
     async def _delete_keys(self) -> int:
         """Empty all buckets, and return the number of keys that were deleted by name."""
         always_writable = self._select_buckets(False)
-        has_undo = self._cluster.admin.undo.versions().keeps_any(*always_writable)
-        if has_undo:
+        if self._cluster.admin.undo.versions().keeps_any(*always_writable):
             everything = self._select_buckets(True, False)
             sizes = await self._list_keys_if_few(everything)
             if sizes is not None and self._may_delete_by_key(sizes):
@@ -112,19 +120,16 @@ class Flush:
                     keys = [key for key in sizes if not self._is_transactional(key[0])]
                     await self._delete_each(keys)
                     return committed + len(keys)
-            failure = await self._drop_buckets(everything, self._by)
-            if failure is None:
-                return 0
-            # These buckets stay writable during an outage, even for a flush. A passing failure must not cost the undo.
-            if not failure.missing and failure.code is not Code.RING_FULL:
+            if failure := await self._drop_buckets(everything, self._by):
                 raise Failed(failure)
-        deleted = await self._delete_transactional(is_partial=has_undo)
+            return 0
+        deleted = await self._delete_transactional()
         return deleted + (await self._delete_remaining_keys(always_writable) if always_writable.buckets else 0)
 
-    async def _delete_transactional(self, is_partial: bool) -> int:
+    async def _delete_transactional(self) -> int:
         scope = self._select_buckets(True)
         deleted = await self._delete_in_one_commit(scope) if scope.buckets else 0
-        if deleted is None and (failure := await self._drop_buckets(scope, self._by, is_partial)):
+        if deleted is None and (failure := await self._drop_buckets(scope, self._by)):
             raise Failed(failure)
         return deleted or 0
 
@@ -205,14 +210,10 @@ class Flush:
             return None
         return {key: size_bytes for key, size_bytes in sizes.items() if self._should_flush(key[0])}
 
-    async def _drop_buckets(
-        self, scope: _BucketScope, by: Author | None = None, is_partial: bool = False
-    ) -> Failure | None:
+    async def _drop_buckets(self, scope: _BucketScope, by: Author | None = None) -> Failure | None:
         """Empty whole buckets, for good unless `by` is given. Returns a failure, without emptying any, if that is not
         possible now."""
-        flush = partial(
-            self._cluster.admin.flush_buckets, scope.buckets, spared=scope.spared, by=by, is_partial=is_partial
-        )
+        flush = partial(self._cluster.admin.flush_buckets, scope.buckets, spared=scope.spared, by=by)
         result: Admin | Failure = await steps.Wait(flush)
         if isinstance(result, Failure):
             if result.kind == "unknown":

@@ -258,10 +258,10 @@ def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[
 
 def _refusal_message(names: list[bytes], reasons: list[str]) -> str:
     shown = names[:BUCKETS_NAMED_MAX]
-    ways = ["bring the lost members back"]
+    ways = ["`--accept-partial-transactions` to keep the keys as they are"]
     if DEFAULTS not in names:
         options = " ".join(f"--delete-bucket={quote_shell_word(name)}" for name in shown)
-        ways.append(f"add `{options}` to delete all their keys, and then restore a backup")
-    ways.append("or add `--accept-partial-transactions` to keep the keys as they are")
+        ways.insert(0, f"`{options}` to delete all their keys, and then restore a backup")
     where = f"transactions could remain half-applied in {format_bucket_list(names)}"
-    return f"{where}. {'. '.join(reasons)}. Either {'; '.join(ways)}"
+    advice = f"Bring the lost members back. Otherwise use the command line, and add {'; or add '.join(ways)}"
+    return f"{where}. {'. '.join(reasons)}. {advice}"

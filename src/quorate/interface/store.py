@@ -338,7 +338,6 @@ class ClusterAdmin(Protocol):
         reply: Reply[EpochIds],
         spared: Sequence[bytes] = (),
         by: Author | None = None,
-        is_partial: bool = False,
     ) -> None:
         """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` lists buckets to exclude
         from `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard_name`). Unlike `delete_buckets`, this
@@ -346,7 +345,6 @@ class ClusterAdmin(Protocol):
         always writable. A failure means that nothing was deleted, unless its kind is `unknown`.
 
         With `by`, buckets that have the property `undo` keep their keys for a rollback, and one member may be away.
-        `is_partial` records that the same flush deletes other keys for good.
         """
 
     def default_grace_ms(self) -> int:

@@ -1,17 +1,18 @@
 """What a node offers for undoing flushes and deletions (`metadata.undo`), and the documents that describe them."""
 
-from collections.abc import Callable
-from typing import Final, Protocol
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
+from quorate.base.plain_text import names_text
 from quorate.interface.reports.buckets import EpochIds
 from quorate.interface.reports.reply import Admin
-from quorate.metadata.bucket_epochs import Author
-from quorate.metadata.undo import KeptVersions
-from quorate.metadata.undo_losses import shown_name, without_implied
+from quorate.metadata.bucket_epochs import Author, BucketEpochs
+from quorate.metadata.undo import EpochCounts, KeptVersions
+from quorate.metadata.undo_losses import shown_name, time_text, without_implied
 from quorate.metadata.users import Account
 
 NAMES_MAX: Final = 100
@@ -61,6 +62,14 @@ class RollbackPreview(Admin, frozen=True):
     """True if one bucket was named, and the change has also covered others."""
 
 
+class RemovalForecast(NamedTuple):
+    """What a flush or deletion would do."""
+
+    versions: KeptVersions
+    after: BucketEpochs
+    counts: EpochCounts
+
+
 class UndoAdmin(Protocol):
     def versions(self) -> KeptVersions:
         """The previous epochs in this node's ring."""
@@ -71,6 +80,16 @@ class UndoAdmin(Protocol):
 
     def preview(self, bucket: bytes, undo_id: int, reply: Callable[[RollbackPreview | Failure], None]) -> None:
         """Count what `roll_back` would return and hide."""
+
+    def forecast_removal(
+        self,
+        buckets: Sequence[bytes],
+        spared: Sequence[bytes],
+        by: Author,
+        reply: Callable[[RemovalForecast | Failure], None],
+        force: bool = False,
+    ) -> None:
+        """Compute the result or the refusal of `flush_buckets` or `delete_buckets`, whichever `by` names."""
 
     def roll_back(
         self, bucket: bytes, undo_id: int, by: Author, reply: Callable[[EpochIds | Failure], None], force: bool = False
@@ -94,6 +113,14 @@ def describe_undo(versions: KeptVersions, number: int, names: list[bytes]) -> Un
         flushed_again=any(versions.epochs.entry(name).flushed_again for name in names),
         size_bytes=undo.size_bytes,
     )
+
+
+def undo_text(undo: UndoDocument) -> str:
+    """For example, "FLUSHDB of shop* by user alice from 10.0.0.7:5123 at 2026-05-04T10:00:00Z"."""
+    buckets = "" if "*" in undo.buckets else f" of {names_text(undo.buckets)}"
+    user = f" by user {undo.user}" if undo.user else ""
+    address = f" from {undo.address}" if undo.address else ""
+    return f"{undo.command}{buckets}{user}{address} at {time_text(undo.at_ms)}"
 
 
 def _may_read(account: Account, name: bytes) -> bool:

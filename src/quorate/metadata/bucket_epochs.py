@@ -101,7 +101,7 @@ class Undo(msgspec.Struct, frozen=True, array_like=True):
     keys: Count | None = None
     """The number of keys that it has removed. None if they could not all be counted."""
     is_partial: bool = False
-    """True if the same flush has deleted other keys one by one."""
+    """True if the same flush has deleted other keys one by one, as releases before 0.18 did in an outage."""
     size_bytes: Count | None = None
     """The size of one copy of these keys. None if they were not counted, and below feature level 14."""
 

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from quorate.base.databases import FUNCTIONS_BUCKET
-from quorate.base.errors import CallerError
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import KIB, MIB
 from quorate.base.ranges import COUNT_MAX
@@ -220,27 +219,6 @@ class KeptVersions:
             undo = self.with_size(undos[number], counts, set(names).__contains__) if is_part else undos[number]
             losses.append(self._loss(number, undo, names, reason))
         return with_losses(after, losses)
-
-    def noting_unkept(self, emptied: BucketEpochs, undo: Undo, version: int) -> BucketEpochs:
-        """Record a flush that must delete key by key, instead of resulting in `emptied`. Raises `CallerError` if there
-        is nothing to record."""
-        entries = self.entries(emptied.buckets)
-        marked = {
-            name: replace(entry, flushed_again=True)
-            for name, entry in entries.items()
-            if entry.undo and not entry.flushed_again and emptied.entry(name).live == version
-        }
-        epochs = self.epochs.with_undos(entries | marked, {}, version) if marked else self.epochs
-        names = [name for name in entries if emptied.entry(name).live == version and self.undo_s(name)]
-        losses = [self._loss(version, undo, names, "outage")] if names else []
-        is_repeat = any(
-            (one.id, one.reason, one.buckets) == (version - 1, new.reason, new.buckets)
-            for one in epochs.losses or ()
-            for new in losses
-        )
-        if not marked and (is_repeat or not losses):
-            raise CallerError("these buckets keep no earlier keys")
-        return with_losses(epochs, losses)
 
     def _within_limits(self, version: int) -> BucketEpochs:
         undos = self.undos()

@@ -65,11 +65,15 @@ def losses_in(epochs: BucketEpochs, names: Sequence[bytes]) -> list[Loss]:
     return sorted(found, key=lambda one: one.undo.weight, reverse=True)
 
 
+def time_text(unix_ms: int) -> str:
+    return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
 def change_text(undo: Undo, names: Iterable[bytes]) -> str:
     """For example, "the FLUSHDB of redis-db-1 at 2026-05-04T10:00:00Z"."""
     shown = list(map(shown_name, without_implied(list(names))[:LOSS_NAMES_MAX]))
     where = "" if "*" in shown else f" of {', '.join(shown)}"
-    return f"the {undo.by.command}{where} at {datetime.fromtimestamp(undo.at_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    return f"the {undo.by.command}{where} at {time_text(undo.at_ms)}"
 
 
 def loss_text(loss: Loss) -> str:

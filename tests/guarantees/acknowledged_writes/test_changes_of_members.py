@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StorageError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.batch_messages import PeerWriteBatch
@@ -355,7 +355,7 @@ def test_members_that_still_respond_cannot_be_declared_lost() -> None:
     cluster = MembershipCluster(5)
     refused = force_out_lost_members(cluster)
     assert isinstance(refused, Failure) and refused.kind == "caller"
-    assert "n3, n4, n5 are running" in refused.message and "--even-if-running" in refused.message
+    assert "n3, n4, n5 are running" in refused.message and refused.code is Code.STILL_RUNNING
     assert cluster.ring_now().transition is None
     assert isinstance(force_out_lost_members(cluster, even_if_running=True), Admin)
 

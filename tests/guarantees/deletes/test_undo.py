@@ -296,20 +296,20 @@ def test_no_node_tries_to_delete_kept_keys_that_expire():
     assert cluster.names() == kept
 
 
-def test_a_flush_that_had_to_delete_by_key_is_not_undone_in_part():
+@pytest.mark.parametrize("command", ["FLUSHALL", "flushall async", "FLUSHDB SYNC", "MULTI; FLUSHDB; EXEC"])
+def test_a_flush_that_could_not_be_undone_deletes_nothing_unless_the_buckets_have_no_undo(command):
     cluster = UndoCluster(size=5)
     cluster.configure("KV.DEFAULTS", "n=5")
     cluster.configure("KV.BUCKET", "locks", "conflicts=none")
-    cluster.fill("a", 10)
-    locks = cluster.fill("locks", 3)
+    before = cluster.fill("a", 2) | cluster.fill("locks", 2)
     cluster.kill(4)
     cluster.kill(5)
     cluster.world.run(3_000)
+    assert "UNAVAILABLE" in str(session_of(cluster, 1).pipeline(*command.split("; "))[-1])
+    assert cluster.names() == before
+    cluster.document("KV.DEFAULTS", "undo=0")
     cluster.flush()
-    cluster.come_back(4, 5)
-    assert cluster.refuses_rollback() and cluster.refuses_rollback("a")
-    cluster.roll_back("locks")
-    assert cluster.names() == locks
+    assert cluster.names() == set()
 
 
 def test_each_bucket_keeps_its_keys_for_its_own_time():

@@ -40,8 +40,8 @@ def test_a_plan_blocked_by_a_dead_member_names_it_and_suggests_a_command_that_wo
     cluster = with_single_copies()
     cluster.wait_to_join(6)
     change = Replace("n2", by="n6") if kind == "replace" else Leave("n2")
-    warning = cluster.plan(1, change)["warnings"][-1]
-    assert "n2: not answering" in warning and "--stopped" in warning
+    plan = cluster.plan(1, change)
+    assert "n2: not answering" in plan["warnings"][-1] and plan["options"] == ["stopped"]
     begun = cluster.commit(1, change)
     assert isinstance(begun, Admin)
     cluster.world.run(60_000)
@@ -94,9 +94,7 @@ def test_the_preview_of_a_blocked_membership_plan_gives_advice() -> None:
     cluster.wait_to_join(6)
     text = "n2: not answering, and this change needs data from it. Start it first. If it is lost for good, "
     replace = Replace("n2", by="n6")
-    assert cluster.plan(1, replace)["blocked"] == [
-        f"{text}add --stopped to accept the loss of data that no other node has"
-    ]
+    assert cluster.plan(1, replace)["blocked"] == [f"{text}declare it stopped"]
     way_out = "run `quorate replace n2 --by NEW --stopped` or `quorate leave n2 --stopped`"
     assert cluster.plan(1, Leave("n3"))["blocked"] == [text + way_out]
     cluster.join(2)

@@ -17,6 +17,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.direct import DirectRequest, encode_fields, encode_head
+from quorate.api.http.invalid_documents import describe_invalid_document
 from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, HTTP_PIECE_BYTES
 from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
@@ -97,7 +98,7 @@ def decode_document[Document](body: bytes, kind: type[Document]) -> Document:
     try:
         return msgspec.json.decode(body, type=kind)
     except (ValueError, RecursionError) as error:
-        raise Problem("bad-request", f"invalid JSON document: {error}") from None
+        raise Problem("bad-request", describe_invalid_document(error)) from None
 
 
 def _body_too_large_problem(bytes_max: int, what: str) -> Problem:

@@ -39,6 +39,7 @@ from quorate.interface.calls.call import AdminCall, HttpRoute
 from quorate.interface.calls.maintenance import RepairDocument
 from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.local_control import LocalNodes
+from quorate.interface.previews.stakes import Preview
 from quorate.interface.reports import documents as reports
 
 _VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
@@ -297,7 +298,12 @@ ROUTES: tuple[Route, ...] = (
     Route("POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
           Need.NOTHING,  # The Redis server checks each command.
           (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _BODY_NOT_JSON,
-           _UNAVAILABLE, _OUTCOME_UNKNOWN), _RETRY_HEADERS, Body("The commands.", commands.CommandsRequest), "values"),
+           _REFUSED, _UNAVAILABLE, _OUTCOME_UNKNOWN), _RETRY_HEADERS, Body("The commands.", commands.CommandsRequest),
+          "values"),
+    _on_values("POST", "/v1/commands/preview", "previewCommands",
+               "Show what Redis commands would destroy, apart from the keys that they name.", commands.preview_commands,
+               Need.NOTHING, (Answer(200, "The preview.", Preview),),
+               body=Body("The commands.", commands.PreviewRequest)),
     # The cluster.
     *(_call_route(kind, kind.route) for kind in CALLS if kind.route),
     _get_route("/v1/users", "listUsers", "Users and their rights.", users.list_users, Need.ADMIN, users.UsersDocument),

@@ -55,7 +55,7 @@ def check_rights(
     if command.group == "scripting" and not account.rights(False):
         text = f"user '{account.name}' has no right to any bucket, and scripts need one. An admin can grant it with "
         return Denial(f"{text}`quorate user set`", command.name)
-    if _is_flush(command, arguments):
+    if is_flush(command, arguments):
         try:
             require_flush(account)
         except Forbidden as error:
@@ -73,7 +73,7 @@ def check_rights(
     return None
 
 
-def _is_flush(command: Command, arguments: list[bytes]) -> bool:
+def is_flush(command: Command, arguments: list[bytes]) -> bool:
     if command.name not in ("script", "function"):
         return command.name in ("flushall", "flushdb")
     action = arguments[1].upper()

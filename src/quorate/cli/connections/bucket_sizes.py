@@ -1,21 +1,13 @@
 """Fetches how much the buckets hold, for commands that announce what they would destroy."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
 
-from quorate.base.errors import CallerError, Unavailable
+from quorate.base.plain_text import keys_text
 from quorate.cli.connections.link import Link
-from quorate.cli.connections.undos import fetch_kept, keys_text, undo_text
-from quorate.cli.output.tables import size_text
-from quorate.interface.calls.buckets import ListSizes
-
-
-class BucketSize(NamedTuple):
-    keys: int
-    size_bytes: int
-
-    def __str__(self) -> str:
-        return f"{keys_text(self.keys)} ({size_text(self.size_bytes)})"
+from quorate.cli.connections.previews import read_over
+from quorate.cli.connections.undos import fetch_kept
+from quorate.interface.previews.rollbacks import undone_text
+from quorate.interface.previews.stored_keys import BucketSize, read_sizes
 
 
 def losses_in_bucket(link: Link, bucket: bytes, effect: str) -> Iterator[str]:
@@ -33,7 +25,7 @@ def losses_of_kept_keys(link: Link, bucket: bytes) -> Iterator[str]:
     """A bucket keeps one earlier version, so a swap drops the one that it has. The empty name stands for all."""
     kept = fetch_kept(link, bucket)
     if kept and kept.returned_keys:
-        what = f"the {undo_text(kept.undoes)}" if kept.undoes else "the last load or restore"
+        what = undone_text(kept)
         subject = f"bucket '{bucket.decode(errors='replace')}'" if bucket else "the cluster"
         yield (
             f"{subject} keeps {keys_text(kept.returned_keys, kept.complete)} from before {what}. Afterwards, "
@@ -43,16 +35,4 @@ def losses_of_kept_keys(link: Link, bucket: bytes) -> Iterator[str]:
 
 def fetch_sizes(link: Link, bucket: bytes = b"") -> tuple[dict[str, BucketSize], bool]:
     """Return the size of each bucket that has keys, or only of `bucket`, and whether all partitions were counted."""
-    sizes: dict[str, BucketSize] = {}
-    call = ListSizes(bucket)
-    is_complete = True
-    while True:
-        try:
-            page = link.call(call)
-        except CallerError, Unavailable:
-            return sizes, False
-        sizes |= {one.bucket: BucketSize(one.keys, one.bytes) for one in page.buckets if one.keys}
-        is_complete &= page.complete
-        if bucket or page.cursor is None:
-            return sizes, is_complete
-        call = ListSizes(cursor=page.cursor.encode())
+    return read_over(link, read_sizes, bucket)

@@ -10,10 +10,11 @@ from quorate.base.errors import CallerError, QuorateError
 from quorate.base.plain_text import printable
 from quorate.cli.connections.bucket_sizes import fetch_sizes
 from quorate.cli.connections.link import Cluster, Link
-from quorate.cli.connections.undos import fetch_undos, undo_text
+from quorate.cli.connections.undos import fetch_undos
 from quorate.cli.output.tables import size_text
 from quorate.dynamo.ring.buckets import USE_DEFAULT
 from quorate.interface.calls.buckets import ListBuckets, ListSizes, ShowDefaults
+from quorate.interface.undo import undo_text
 from quorate.metadata.redis_settings import NO_EVICTION, RedisSettings, describe_excess
 from quorate.metadata.size_limits import is_in_database
 

@@ -3,12 +3,14 @@
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.base.errors import CallerError
+from quorate.base.plain_text import keys_text
 from quorate.cli.connections.link import Link
-from quorate.cli.output.json_values import iso_time
-from quorate.cli.output.tables import names_text, show_line
-from quorate.interface.calls.buckets import ListUndos, PreviewRollback
-from quorate.interface.undo import RollbackPreview, UndoDocument
+from quorate.cli.connections.previews import read_over
+from quorate.cli.output.tables import show_line
+from quorate.interface.calls.buckets import ListUndos
+from quorate.interface.previews.stored_keys import read_kept
+from quorate.interface.undo import RollbackPreview, UndoDocument, undo_text
+from quorate.metadata.undo_losses import time_text
 
 UNDOS_SHOWN_MAX: Final = 5
 
@@ -19,28 +21,7 @@ def fetch_undos(link: Link) -> list[UndoDocument]:
 
 def fetch_kept(link: Link, bucket: bytes) -> RollbackPreview | None:
     """Return None if the bucket keeps no earlier version."""
-    try:
-        return link.call(PreviewRollback(bucket))
-    except CallerError:
-        return None
-
-
-def keys_text(count: int, is_complete: bool = True) -> str:
-    if not is_complete and not count:
-        return "an unknown number of keys"
-    return f"{'' if is_complete else 'at least '}{count:,} {'key' if count == 1 else 'keys'}"
-
-
-def time_text(unix_ms: int) -> str:
-    return iso_time(unix_ms - unix_ms % 1000).replace(".000", "")
-
-
-def undo_text(undo: UndoDocument) -> str:
-    """For example, "FLUSHDB of shop* by user alice from 10.0.0.7:5123 at 2026-05-04T10:00:00Z"."""
-    buckets = "" if "*" in undo.buckets else f" of {names_text(undo.buckets)}"
-    user = f" by user {undo.user}" if undo.user else ""
-    address = f" from {undo.address}" if undo.address else ""
-    return f"{undo.command}{buckets}{user}{address} at {time_text(undo.at_ms)}"
+    return read_over(link, read_kept, bucket)
 
 
 def print_undos(undos: Sequence[UndoDocument], count_max: int = UNDOS_SHOWN_MAX) -> None:

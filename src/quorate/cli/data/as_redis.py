@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.cli.common.options import bucket_bytes, check_can_confirm, confirm, yes_option
-from quorate.cli.connections.bucket_sizes import BucketSize, fetch_sizes
+from quorate.cli.connections.bucket_sizes import fetch_sizes
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.data.bucket import send_bucket_change, show_call, wait_for_every_member
@@ -21,6 +21,7 @@ from quorate.cli.output.tables import names_text, show_document, show_message, s
 from quorate.dynamo.ring.buckets import DEFAULTS, DROP_SIBLINGS, USE_DEFAULT, BucketProperties, majority
 from quorate.interface.calls.buckets import ListBuckets, ShowDefaults
 from quorate.interface.calls.members import ShowTransfers
+from quorate.interface.previews.stored_keys import BucketSize
 
 _WITH_CONSENSUS: Final = {"conflicts": "none"} | dict.fromkeys(("r", "w", "strict", "when_alone"), USE_DEFAULT)
 """The change of the defaults. It resets the properties that `conflicts=none` rules out."""
@@ -135,7 +136,8 @@ def _change(link: ClusterLink, bucket: bytes, changes: dict[str, str]) -> None:
         return
     ended = watch_plan(link, link.ask_any_member(ShowTransfers()))
     if ended.abort_reason:
-        raise CallerError(f"{ended.abort_reason}. To leave a bucket as it is, add --keep BUCKET")
+        advice = "Here, that is --drop-siblings. To leave a bucket as it is, add --keep BUCKET"
+        raise CallerError(f"{ended.abort_reason}. {advice}")
     now = link.ask_any_member(show_call(bucket))
     if any((getattr(now, name) or "spread") != changes[name] for name in changes.keys() & {"conflicts", "placement"}):
         raise Unavailable(

@@ -22,11 +22,11 @@ from quorate.cli.common.options import bucket_bytes, duration_in_seconds, yes_op
 from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
+from quorate.cli.connections.previews import read_over
 from quorate.cli.connections.size_limits import check_max_size
 from quorate.cli.connections.undos import print_undos
 from quorate.cli.data.bucket_epochs import delete_command, prune_command, rollback_command
 from quorate.cli.data.bucket_load import load_command
-from quorate.cli.data.bucket_losses import losses_of
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import names_text, show_document, show_line, show_message, size_text
@@ -50,6 +50,7 @@ from quorate.interface.calls.buckets import (
 )
 from quorate.interface.calls.members import ShowTransfers
 from quorate.interface.calls.reports import ShowStatus
+from quorate.interface.previews.property_changes import property_stakes
 from quorate.interface.reports.buckets import ShownProperties
 from quorate.interface.reports.documents import ClusterDocument
 from quorate.interface.reports.reply import document_of
@@ -213,8 +214,8 @@ def set_command(
         check_max_size(bucket_bytes(bucket), changes["max_size"])
     with ClusterLink(*cluster) as link:
         name = _chosen_bucket(bucket, defaults)
-        losses = losses_of(link, ClusterClock(cluster), name, changes)
-        warn_and_confirm(losses, yes, as_json)
+        stakes = read_over(link, property_stakes, name, changes, ClusterClock(cluster).now_s)
+        warn_and_confirm([one.text for one in stakes], yes, as_json)
         options = {DROP_SIBLINGS: "true"} if drop_siblings else {}
         document = send_bucket_change(link, name, changes | options, patient=not no_wait)
         wanted = document.becomes

@@ -14,15 +14,15 @@ import click
 
 from quorate.base.errors import CallerError, QuorateError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.base.plain_text import printable, quote_operands
+from quorate.base.plain_text import keys_text, printable, quote_operands
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.common.options import bucket_bytes, check_can_confirm, confirm, yes_option
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.running_jobs import watch_jobs
-from quorate.cli.connections.undos import UNDOS_SHOWN_MAX, fetch_kept, keys_text, time_text, undo_text
-from quorate.cli.output.tables import duration_text, names_text, show_document, show_json, show_line, show_message
+from quorate.cli.connections.undos import fetch_kept
+from quorate.cli.output.tables import names_text, show_document, show_json, show_line, show_message
 from quorate.interface.calls.buckets import (
     CancelEpoch,
     DeleteBucket,
@@ -32,8 +32,10 @@ from quorate.interface.calls.buckets import (
     StageEpoch,
     SwapEpochs,
 )
+from quorate.interface.previews.rollbacks import exchanged_keys, missing_keys, undone_text
 from quorate.interface.reports.buckets import EpochIds
 from quorate.interface.undo import RollbackPreview
+from quorate.metadata.undo_losses import time_text
 
 COMMIT_TIMEOUT_MS: Final = 300_000
 """How long to retry making a staged epoch live. That can take minutes if other regions are still receiving the data."""
@@ -188,29 +190,14 @@ def _is_pointless(preview: RollbackPreview) -> bool:
 
 
 def _rollback_warnings(preview: RollbackPreview, bucket: str | None, is_latest: bool) -> Iterator[str]:
-    undo = preview.undoes
-    if preview.flushed_again and not is_latest:  # --latest is refused if a later flush has removed keys.
-        yield f"the latest flush or deletion cannot be undone. The keys are from before {_undone_text(preview)}"
-    yield from preview.lost[:UNDOS_SHOWN_MAX]
-    if preview.left_out:
-        yield f"these buckets keep no keys from that flush, and stay as they are: {names_text(preview.left_out)}"
-    if undo and (preview.hidden_keys or not preview.complete):
-        returned = keys_text(preview.returned_keys, preview.complete)
-        hidden = keys_text(preview.hidden_keys, preview.complete)
-        kept = duration_text((undo.until_ms - undo.at_ms) / 1000)
+    yield from (one.text for one in missing_keys(preview, is_latest))
+    if preview.undoes and (exchange := exchanged_keys(preview)).is_loss:
         again = "--id ID`, with its id from `quorate bucket list`" if bucket is None else f"{shlex.quote(bucket)}`"
-        yield (
-            f"undoing {_undone_text(preview)} returns {returned}, and hides all that are live now: {hidden}. "
-            f"For {kept}, a second rollback brings those back: `quorate bucket rollback {again}"
-        )
-
-
-def _undone_text(preview: RollbackPreview) -> str:
-    return f"the {undo_text(preview.undoes)}" if preview.undoes else "the last load or restore"
+        yield f"{exchange.text}: `quorate bucket rollback {again}"
 
 
 def _print_rollback(preview: RollbackPreview, verb: str) -> None:
-    show_line(f"{verb} {_undone_text(preview)}")
+    show_line(f"{verb} {undone_text(preview)}")
     where = f" in {names_text(preview.buckets)}" if preview.buckets else ""
     show_line(f"returns {keys_text(preview.returned_keys, preview.complete)}{where}")
     show_line(f"hides {keys_text(preview.hidden_keys, preview.complete)}")

@@ -266,7 +266,7 @@ def _plan_and_commit(
     try:
         plan = link.ask_any_member(PlanChange(change))
         if plan.blocked:
-            show_message(f"nothing was changed. {'; '.join(plan.blocked)}", err=True)
+            show_message(f"nothing was changed. {'; '.join([*plan.blocked, *_option_advice(plan)])}", err=True)
             raise click.exceptions.Exit(ERROR)
         if not as_json:
             print_plan(printable_document(plan), summary_text(change, plan))
@@ -352,6 +352,13 @@ def print_plan(plan: PlanDocument, what: str) -> None:
     for warning in [*plan.blocked, *plan.warnings]:
         click.secho("warning: ", fg="red", bold=True, nl=False)
         show_message(warning)
+    for advice in _option_advice(plan):
+        show_message(advice)
+
+
+def _option_advice(plan: PlanDocument) -> list[str]:
+    advice = "if the node will not come back, add --stopped, which gives up the writes that only it holds"
+    return [advice] if "stopped" in plan.options else []
 
 
 def _plan_hosts(members: list[PlannedShare]) -> list[tuple[str, list[PlannedShare]]]:

@@ -19,6 +19,7 @@ import click
 from quorate.base.plain_text import duration_text as duration_text  # noqa: PLC0414 - commands import it from here
 from quorate.base.plain_text import names_text as names_text  # noqa: PLC0414
 from quorate.base.plain_text import printable, printable_line
+from quorate.base.plain_text import size_text as size_text  # noqa: PLC0414
 from quorate.cli.output.hosts import map_strings, strip_common_domain
 from quorate.interface.reports.reply import document_of
 
@@ -138,15 +139,3 @@ def coloured_state(state: str) -> Text:
     from rich.text import Text  # noqa: PLC0415
 
     return Text.assemble((printable_line(state), _STATE_STYLES.get(state, "yellow")))
-
-
-def size_text(size_bytes: int | None) -> str:
-    """Format a size for people: 1536 becomes "1.5 KiB"."""
-    if size_bytes is None:
-        return "–"
-    size = float(size_bytes)
-    for unit in ("bytes", "KiB", "MiB"):
-        if size < 1024:
-            return f"{size:.0f} {unit}" if unit == "bytes" else f"{size:.1f} {unit}"
-        size /= 1024
-    return f"{size:.1f} GiB"

@@ -26,13 +26,13 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.base.plain_text import printable
+from quorate.base.plain_text import keys_text, printable
 from quorate.cli.common.data_loss import warn_and_confirm
 from quorate.cli.connections.bucket_sizes import fetch_sizes, losses_in_bucket, losses_of_kept_keys
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link
 from quorate.cli.connections.size_limits import warn_about_limits
-from quorate.cli.connections.undos import fetch_undos, keys_text
+from quorate.cli.connections.undos import fetch_undos
 from quorate.cli.data.bucket_epochs import staged_replacement
 from quorate.cli.import_export.table_rows import renew_streams
 from quorate.cli.output.tables import show_document, show_line, show_message

@@ -353,7 +353,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.uses_consensus and self.when_alone == "accept":
             raise CallerError(
                 "with conflicts=none, a majority of the replicas decides, so when_alone cannot be accept. If the "
-                f"bucket already has that setting, add when_alone={USE_DEFAULT} (in JSON: null)"
+                f"bucket already has that setting, reset it: when_alone={USE_DEFAULT}"
             )
         if self.uses_consensus:
             self._refuse_custom_quorum()
@@ -365,10 +365,10 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.every_region and "w" not in wrong:
             wrong.append("w")
         if wrong:
+            resets = " ".join([f"{name}={USE_DEFAULT}" for name in wrong])
             raise CallerError(
                 f"with conflicts=none, a majority of the replicas decides, so {' and '.join(wrong)} cannot be set. If "
-                f"the bucket already has such a setting, add {' '.join([f'{name}={USE_DEFAULT}' for name in wrong])} "
-                "(in JSON: null)"
+                f"the bucket already has such a setting, reset it: {resets}"
             )
 
     @property

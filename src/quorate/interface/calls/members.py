@@ -7,7 +7,7 @@ they can go to different nodes.
 from typing import Annotated, Final
 
 from quorate.base.errors import CallerError
-from quorate.base.limits import AUTO_REPLACE_DELAY_MAX_S, KIB, MEMBERS_MAX
+from quorate.base.limits import AUTO_REPLACE_DELAY_MAX_S, KIB, MEMBERS_MAX, MIB
 from quorate.interface.calls.arguments import Argument, integer, json_of, parse_text
 from quorate.interface.calls.call import AdminCall, HttpRoute
 from quorate.interface.calls.need import Need
@@ -50,6 +50,8 @@ _CHANGE = json_of(
 _LOST = json_of(list[str], 'the lost members, such as ["n1", "n2"],', MEMBERS_MAX * NAME_BYTES_MAX, _check_lost)
 _REMEDY = json_of(Remedy, 'a remedy, such as {"delete_buckets": ["b"]},', REMEDY_BYTES_MAX)
 
+_WARNINGS = json_of(list[str], "a plan's warnings", MIB)
+
 
 class ListMembers(AdminCall[MembersDocument]):
     """List the members, and the nodes that are waiting to join."""
@@ -76,11 +78,15 @@ class PlanChange(AdminCall[PlanDocument]):
 
 
 class CommitChange(AdminCall[TransfersDocument]):
-    """Begin a change of membership that was planned, unless the ring has changed since."""
+    """Begin a change of membership that was planned, unless the ring has changed since.
 
-    syntax = "KV.COMMIT plan_id change"
+    With the `warnings` that the plan has shown, it is also refused if it is blocked, or has a further risk by now.
+    """
+
+    syntax = "KV.COMMIT plan_id change [WARNINGS warnings]"
     plan_id: Annotated[str, Argument(_parse_plan_id)]
     change: Annotated[ChangeRequest, _CHANGE]
+    warnings: Annotated[list[str] | None, _WARNINGS] = None
 
 
 class AbortChange(AdminCall[TransfersDocument]):
@@ -99,6 +105,10 @@ class ForceRemoval(AdminCall[TransfersDocument]):
     lost: Annotated[list[str], _LOST]
     running: bool = False
     remedy: Annotated[Remedy, _REMEDY] = NO_REMEDY
+
+
+def force_warning(lost: list[str]) -> str:
+    return f"{', '.join(lost)}: removed without a vote. Writes that only they hold are lost"
 
 
 class PreviewForce(AdminCall[ForceCost]):

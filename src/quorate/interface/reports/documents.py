@@ -326,6 +326,15 @@ class TransfersDocument(Admin, frozen=True):
     abort_reason: str | UnsetType = UNSET
     """Present if the nodes have aborted the last change themselves."""
 
+    def abort_warnings(self) -> list[str]:
+        if self.plan is None:
+            return []
+        joining = [f"{', '.join(self.joining)}: can then join again only with an empty data directory"]
+        return [
+            f"this aborts plan {self.plan}, and discards the copies made for it",
+            *(joining if self.joining else ()),
+        ]
+
 
 class HintsDocument(Admin, frozen=True):
     """The writes that nodes hold for replicas which could not be reached."""
@@ -544,6 +553,8 @@ class PlanDocument(Admin, frozen=True, omit_defaults=True):
     """A digest of where all keys are stored now."""
     layout_after: str = ""
     """The same digest after the change."""
+    options: list[str] = []
+    """Flags that the operator may want to add to the request: `stopped`, if the member does not answer."""
 
 
 def tasks_document(status: ClusterDocument) -> TasksDocument:

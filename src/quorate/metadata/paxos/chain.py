@@ -154,12 +154,12 @@ class RingChain:
         if fault:
             raise CallerError(f"cannot propose this ring: {fault}. Plan the change again")
         if not self._acceptor.may_vote:
-            raise Unavailable("this node is still recovering, and cannot vote. Retry, or use --node with another node")
+            raise Unavailable("this node is still recovering, and cannot vote. Retry, or use another node")
         ballot = Ballot(max(state.promised.round, above.round) + 1, self.number)
         if ballot.round > ROUND_MAX:
             raise Unavailable(
                 "this node cannot propose changes, because a peer has made it promise a ballot that is "
-                "too high. Use --node with another node"
+                "too high. Use another node"
             )
         self._ledger.change(replace(state, promised=ballot))
         if self._attempt is not None:

@@ -103,9 +103,11 @@ class AdminCommands:
         self.serve(
             members.ListMembers.handled_by(lambda _, reply: self.progress.members(reply)),
             members.ShowTransfers.handled_by(lambda _, reply: self.progress.transfers(reply)),
-            members.PlanChange.handled_by(lambda call, reply: plans.plan(call.change.change(), reply)),
+            members.PlanChange.handled_by(
+                lambda call, reply: plans.plan_with_live_candidates(call.change.change(), reply)
+            ),
             members.CommitChange.handled_by(
-                lambda call, reply: plans.commit(call.change.change(), call.plan_id, reply)
+                lambda call, reply: plans.commit(call.change.change(), call.plan_id, reply, accepted=call.warnings)
             ),
             members.AbortChange.handled_by(lambda _, reply: plans.abort(reply)),
             members.ForceRemoval.handled_by(
@@ -178,9 +180,8 @@ class AdminCommands:
         reply: Reply[EpochIds],
         spared: Sequence[bytes] = (),
         by: Author | None = None,
-        is_partial: bool = False,
     ) -> None:
-        self.epochs.flush(buckets, reply, spared, by, is_partial)
+        self.epochs.flush(buckets, reply, spared, by)
 
     def default_grace_ms(self) -> int:
         return self._node.grace.kept_ms(self._node.view.bucket(b""))

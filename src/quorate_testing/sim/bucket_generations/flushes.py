@@ -1,8 +1,7 @@
 """Flushes one team's buckets under faults, and rolls them back.
 
 A rollback must return exactly the keys that were live at the flush: none that was deleted before it, and none that was
-written after it. It may refuse only if the flush had to delete key by key. Smaller flushes before and after it must not
-take its place, even if they have more keys.
+written after it. Smaller flushes before and after it must not take its place, even if they have more keys.
 """
 
 from collections import Counter
@@ -39,14 +38,6 @@ SMALL_FLUSH_KEYS: Final = 3
 LARGE_BYTES: Final = (2_000, 200_000)
 
 
-class _WatchedFlush(Flush):
-    has_fallen_back = False
-
-    async def _delete_remaining_keys(self, scope: Any) -> int:
-        self.has_fallen_back = True
-        return await super()._delete_remaining_keys(scope)
-
-
 class FlushChecker:
     """Runs rounds of a flush and its rollback. `heal` waits for the faults to end."""
 
@@ -63,7 +54,6 @@ class FlushChecker:
         self._account = Account("team", User(write=rng.choice([["team*", "redis-db-*"], names])))
         self._written: list[Key] = []
         self._live: list[Key] = []
-        self._flushes: list[_WatchedFlush] = []
         self.counts: Counter[str] = Counter()
         self.problems: list[str] = []
 
@@ -91,15 +81,13 @@ class FlushChecker:
         self._orders.finish()
         flushed = self._team_keys()
         version = self._cluster.ring.version
-        is_for_good = self._flush()
+        self._flush()
         self._heal()
         self._check_keys("a flush")
         undos = self._cluster.rings.newest.metadata.bucket_epochs.undos or {}
-        found = [number for number, undo in undos.items() if number > version and not undo.is_partial]
-        if is_for_good or not found:
-            self.counts["flush by key"] += 1
-            if not is_for_good or (found and len(self._flushes) == 1):
-                self.problems.append(f"a flush {'by key offers a' if found else 'has kept nothing for its'} rollback")
+        found = [number for number in undos if number > version]
+        if not found:
+            self.problems.append("a flush has kept nothing for its rollback")
             self._prune()
             return
         self._flush_small_keys()
@@ -145,22 +133,19 @@ class FlushChecker:
             self._orders.give(partial(put, PutRequest(*self._new_key(bucket), b"v")))
         self._orders.finish()
 
-    def _flush(self) -> bool:
-        """Repeat FLUSHALL until it succeeds. Returns True if an attempt has had to delete key by key."""
+    def _flush(self) -> None:
+        """Repeat FLUSHALL until it succeeds."""
 
         def flush(node: Node, reply: Reply) -> None:
             def end(result: Flushed | Failure) -> None:
                 reply(result if isinstance(result, Failure) else Admin())
 
             session = Session(Database(node, node.ports.clock, node.ports.scheduler, self._rng.random), self._account)
-            self._flushes.append(_WatchedFlush(session, node, KeyPattern(b"*", None), Author("FLUSHALL", "team")))
-            run_command(session, self._flushes[-1].run(), end)
+            run_command(session, Flush(session, node, KeyPattern(b"*", None), Author("FLUSHALL", "team")).run(), end)
 
-        self._flushes = []
         self._orders.give(flush)
         self._orders.finish()
         self._live = [key for key in self._live if key[0] not in self._buckets]
-        return any(one.has_fallen_back for one in self._flushes)
 
     def _roll_back(self, number: int, node: Node, reply: Reply) -> None:
         if number in (self._cluster.rings.newest.metadata.bucket_epochs.undos or {}):

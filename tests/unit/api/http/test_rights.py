@@ -18,7 +18,7 @@ JSON_CONTENT_TYPE = "application/json"
 
 def test_every_route_that_makes_a_change_needs_a_right() -> None:
     unchecked = [route.name for route in ROUTES if route.need is Need.NOTHING and route.changes]
-    assert unchecked == ["runCommands"], "only this call has its rights checked elsewhere (test_commands.py)"
+    assert unchecked == ["runCommands", "previewCommands"], "only these check each command (test_commands.py)"
 
 
 @pytest.mark.sample(15)

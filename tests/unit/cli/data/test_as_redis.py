@@ -1,8 +1,8 @@
 """Which buckets `quorate as-redis` converts."""
 
-from quorate.cli.connections.bucket_sizes import BucketSize
 from quorate.cli.data.as_redis import plan_conversion
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
+from quorate.interface.previews.stored_keys import BucketSize
 
 OWN_SETTINGS = {
     "alone": {"when_alone": "accept"},

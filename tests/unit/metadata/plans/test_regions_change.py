@@ -127,8 +127,7 @@ def test_a_region_that_is_lost_for_good_is_removed_as_a_whole() -> None:
     for number in (2, 5, 8):
         cluster.kill(number)
     cluster.world.run(5_000)
-    (warning,) = cluster.plan(1, LEAVE_US_REGION)["warnings"]
-    assert "add --stopped" in warning
+    assert cluster.plan(1, LEAVE_US_REGION)["options"] == ["stopped"]
     cluster.begin(1, Leave(Region("us"), stopped=True))
     cluster.until_steady()
     assert member_names(cluster) == ["n1", "n3", "n4", "n6", "n7", "n9"]

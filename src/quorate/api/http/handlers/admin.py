@@ -14,12 +14,16 @@ from quorate.interface.calls.call import AdminCall
 from quorate.interface.reports.reply import document_of
 
 
+def caller_of(request: Call, session: Session) -> Caller:
+    return Caller(request.store, session, request.connection.address, request.server.logins)
+
+
 async def make_call[R](request: Call, call: AdminCall[R], refused: str = "refused") -> R:
     """Raises `Problem`. `refused` is its kind if the cluster's state does not allow the call."""
 
     async def operation(session: Session) -> list[R | Failure]:
         # The list keeps `Call.perform` from raising a refusal as a bad request.
-        return [await perform(call, Caller(request.store, session, request.connection.address, request.server.logins))]
+        return [await perform(call, caller_of(request, session))]
 
     (result,) = await request.perform(operation)
     if isinstance(result, Failure):

@@ -6,7 +6,6 @@ and the audit log apply exactly as they do on the Redis port.
 
 import asyncio
 from contextlib import suppress
-from functools import partial
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -15,12 +14,17 @@ from aiohttp import web
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, json_response
 from quorate.api.http.documents import Name, bytes_of, name_of
+from quorate.api.http.handlers.admin import caller_of
 from quorate.api.http.handlers.retries import run_once
 from quorate.api.http.problems import Problem
 from quorate.api.resp import replies
 from quorate.api.resp.command import BLOCKING, CommandTable
+from quorate.api.resp.previews import stakes_of_commands
+from quorate.api.resp.server import RespServer
 from quorate.api.sockets import SocketlessTransport
 from quorate.base.errors import CallerError
+from quorate.base.reply_codes import ReplyCode
+from quorate.interface.previews.stakes import Stake, is_covered_by, make_preview
 
 REPLY_BYTES_MAX: Final = 256 * 1024
 _CLIENT_CHECK_S: Final = 0.25
@@ -35,10 +39,23 @@ _REFUSAL_REASONS: Final = {
 _BLOCKING_REASON: Final = "it waits for a write. Use its form that does not block, or a Redis client, such as redis-cli"
 
 
-class CommandsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+Commands = Annotated[list[Annotated[list[Name], msgspec.Meta(min_length=1)]], msgspec.Meta(max_length=1_000)]
+
+
+class CommandsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Redis commands, each a list of its name and arguments. They run in order, on a connection of their own."""
 
-    commands: Annotated[list[Annotated[list[Name], msgspec.Meta(min_length=1)]], msgspec.Meta(max_length=1_000)]
+    commands: Commands
+    commit: str | None = None
+    """The id of their preview. No command runs if they would now lose more than it has shown."""
+
+
+class PreviewRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Redis commands to describe, and not to run."""
+
+    commands: Commands
+    outdated: str = ""
+    """The id of a preview whose commit was refused. The new one then also covers keys that clients keep adding."""
 
 
 class RepliesDocument(msgspec.Struct, frozen=True):
@@ -61,15 +78,41 @@ class _ReplyCollector(SocketlessTransport):
         self.data += data[: REPLY_BYTES_MAX + 1 - len(self.data)]
 
 
+async def preview_commands(call: Call) -> web.StreamResponse:
+    request = await read_document(call, PreviewRequest)
+    return json_response(make_preview(await _find_stakes(call, _words_of(request.commands)), request.outdated))
+
+
 async def run_commands(call: Call) -> web.StreamResponse:
-    commands = [list(map(bytes_of, one)) for one in (await read_document(call, CommandsRequest)).commands]
-    return await run_once(call, commands, partial(_run_on_new_connection, call, commands))
+    request = await read_document(call, CommandsRequest)
+    commands = _words_of(request.commands)
+
+    async def run() -> web.StreamResponse:
+        if request.commit is not None and not is_covered_by(request.commit, await _find_stakes(call, commands)):
+            text = "nothing was done, because the preview is outdated. Get a new one"
+            raise Problem("refused", text, outcome="not done", code=ReplyCode.PREVIEW_OUTDATED)
+        return await _run_on_new_connection(call, commands)
+
+    return await run_once(call, commands, run)
+
+
+def _words_of(commands: Commands) -> list[list[bytes]]:
+    return [list(map(bytes_of, one)) for one in commands]
+
+
+def _redis_server(call: Call) -> RespServer:
+    if call.server.redis is None:
+        raise Problem("unavailable", "this server does not run Redis commands", {"Retry-After": "1"})
+    return call.server.redis
+
+
+async def _find_stakes(call: Call, commands: list[list[bytes]]) -> list[Stake]:
+    table = _redis_server(call).commands
+    return await call.perform(lambda session: stakes_of_commands(table, commands, caller_of(call, session)))
 
 
 async def _run_on_new_connection(call: Call, commands: list[list[bytes]]) -> web.StreamResponse:
-    server = call.server.redis
-    if server is None:
-        raise Problem("unavailable", "this server does not run Redis commands", {"Retry-After": "1"})
+    server = _redis_server(call)
     for arguments in commands:
         _check_command_allowed(server.commands, arguments)
     connection, transport = server.connect(), _ReplyCollector(call.aiohttp_request.get_extra_info("peername"))

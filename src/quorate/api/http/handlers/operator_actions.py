@@ -19,6 +19,7 @@ from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
+from quorate.base.reply_codes import ReplyCode
 from quorate.interface.calls.maintenance import StartRepair
 from quorate.interface.calls.members import (
     AbortChange,
@@ -27,6 +28,7 @@ from quorate.interface.calls.members import (
     PlanChange,
     PreviewForce,
     ShowTransfers,
+    force_warning,
 )
 from quorate.interface.membership import ChangeRequest, Remedy
 from quorate.metadata.plans.losses import Loss
@@ -58,6 +60,8 @@ class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
     commit: PlanId | None = None
     """The id of the plan that the same request returned without `commit`."""
+    warnings: list[str] | None = None
+    """With `commit`, the plan's warnings. A change of members is then refused if it has a further risk by now."""
 
 
 class JoinRequest(Request, frozen=True, kw_only=True):
@@ -139,7 +143,7 @@ class ForceRequest(MayLoseData, frozen=True, kw_only=True):
 
 async def join_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, JoinRequest)
-    return await _plan_or_commit(call, _change_of("join", request), request.commit)
+    return await _plan_or_commit(call, _change_of("join", request), request)
 
 
 async def remove_node(call: Call) -> web.StreamResponse:
@@ -156,19 +160,19 @@ async def _plan_or_commit_removal(
     call: Call, change: ChangeRequest, how: LeaveRequest | ReplaceRequest
 ) -> web.StreamResponse:
     change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy_of(how))
-    return await _plan_or_commit(call, change, how.commit)
+    return await _plan_or_commit(call, change, how)
 
 
 async def weight(call: Call) -> web.StreamResponse:
     """Plan or commit a change of a member's weight."""
     request = await read_document(call, WeightRequest)
-    return await _plan_or_commit(call, ChangeRequest("weight", request.node, weight=request.weight), request.commit)
+    return await _plan_or_commit(call, ChangeRequest("weight", request.node, weight=request.weight), request)
 
 
 async def relocate_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, RelocateRequest)
     change = ChangeRequest("relocate", request.node, host=request.host, zone=request.zone)
-    return await _plan_or_commit(call, change, request.commit)
+    return await _plan_or_commit(call, change, request)
 
 
 async def start_repair(call: Call) -> web.StreamResponse:
@@ -177,7 +181,7 @@ async def start_repair(call: Call) -> web.StreamResponse:
     if request.bucket is not None:
         check_bucket_name(bucket)
     what = f"of bucket {request.bucket}" if request.bucket is not None else "of all buckets"
-    warning = f"this node is now checking every record {what}. Send the same request to each other node"
+    warning = f"this node will check every record {what}. Send the same request to each other node"
     intent = _make_plan(call, "repair", [bucket.hex()], [warning])
     if request.commit is None:
         return json_response(intent)
@@ -187,11 +191,10 @@ async def start_repair(call: Call) -> web.StreamResponse:
 
 async def abort_change(call: Call) -> web.StreamResponse:
     request = await read_document(call, AbortRequest)
-    plan = (await make_call(call, ShowTransfers())).plan
-    if plan is None:
+    transfers = await make_call(call, ShowTransfers())
+    if transfers.plan is None:
         raise Problem("refused", "no membership change is in progress")
-    warning = f"plan {plan} was aborted, and the data that was copied for it is discarded"
-    intent = _make_plan(call, "abort", [plan], [warning], versioned=False)
+    intent = _make_plan(call, "abort", [transfers.plan], transfers.abort_warnings(), versioned=False)
     if request.commit is None:
         return json_response(intent)
     _check_plan_id(request.commit, intent)
@@ -209,7 +212,7 @@ async def force_removal(call: Call) -> web.StreamResponse:
     gone = [member.number for those in found.values() for member in those]
     staying = [member.name for member in members if member.number not in gone]
     warnings = [
-        f"{', '.join(lost)}: removed without a vote. Writes that only they hold are lost",
+        force_warning(lost),
         f"{', '.join(staying) or 'nobody'}: the remaining members. Never do this while a lost member may still be "
         "running",
     ]
@@ -245,10 +248,10 @@ def _change_of(kind: Literal["join", "leave"], request: JoinRequest | LeaveReque
     )
 
 
-async def _plan_or_commit(call: Call, change: ChangeRequest, plan_id: str | None) -> web.StreamResponse:
-    if plan_id is None:
+async def _plan_or_commit(call: Call, change: ChangeRequest, request: Request) -> web.StreamResponse:
+    if request.commit is None:
         return json_response(await make_call(call, PlanChange(change)))
-    return json_response(await make_call(call, CommitChange(plan_id, change)), STATUS_ACCEPTED)
+    return json_response(await make_call(call, CommitChange(request.commit, change, request.warnings)), STATUS_ACCEPTED)
 
 
 def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:
@@ -260,4 +263,5 @@ def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], ver
 
 def _check_plan_id(plan_id: str, intent: IntentDocument) -> None:
     if plan_id != intent.id:
-        raise Problem("refused", f"plan {plan_id} is outdated, or belongs to another request. Make a new plan")
+        text = f"plan {plan_id} is outdated, or belongs to another request. Make a new plan"
+        raise Problem("refused", text, code=ReplyCode.PREVIEW_OUTDATED)

@@ -26,6 +26,8 @@ from quorate.data.flush import Flush
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need
 from quorate.data.run_command import outcome_of
+from quorate.data.session import Session
+from quorate.interface.store import Store
 from quorate.metadata.bucket_epochs import Author
 
 _SCAN_COUNT_DEFAULT: Final = 250
@@ -99,21 +101,27 @@ async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
     return replies.bulk(*_names_for_client(call, [names[int(call.database.random() * len(names))]]))
 
 
-async def flush(call: Call, arguments: list[bytes]) -> bytes:
-    """FLUSHDB or FLUSHALL [ASYNC | SYNC]. Even with ASYNC, it replies only once all keys are deleted."""
+def parse_flush(session: Session, store: Store, arguments: list[bytes], database: int, address: str) -> Flush:
+    """Parse FLUSHDB or FLUSHALL [ASYNC | SYNC], for a client that has selected `database`."""
     if len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC"):
         raise CallerError("syntax error; expected ASYNC or SYNC")
-    user = call.account.name
-    by = Author("FLUSHALL" if arguments[0].upper() == b"FLUSHALL" else "FLUSHDB", user, call.state.address)
-    database = None if by.command == "FLUSHALL" else _selected_database(call)
-    pattern = KeyPattern(b"*", database, call.server.store.gate.table_buckets())
-    deleted = await outcome_of(call, Flush(call, call.server.store, pattern, by).run())
+    by = Author("FLUSHALL" if arguments[0].upper() == b"FLUSHALL" else "FLUSHDB", session.account.name, address)
+    pattern = KeyPattern(b"*", None if by.command == "FLUSHALL" else database, store.gate.table_buckets())
+    return Flush(session, store, pattern, by)
+
+
+async def flush(call: Call, arguments: list[bytes]) -> bytes:
+    """Even with ASYNC, it replies only once all keys are deleted."""
+    user, address = call.account.name, call.state.address
+    deleted = await outcome_of(
+        call, parse_flush(call, call.server.store, arguments, _selected_database(call), address).run()
+    )
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:
         result += " one by one, and all keys of the buckets " + ", ".join(
             [replies.quotable_text(name or b"*") for name in deleted.buckets]
         )
-    call.server.logins.audit.action(user, call.state.address, arguments[0].decode().upper(), result)
+    call.server.logins.audit.action(user, address, arguments[0].decode().upper(), result)
     return replies.failure(deleted) if isinstance(deleted, Failure) else replies.OK
 
 

@@ -10,11 +10,10 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import canonical_name
 from quorate.base.limits import MIB, REQUEST_TIMEOUT_MAX_MS
-from quorate.base.plain_text import printable_line
+from quorate.base.plain_text import keys_text, printable_line
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import write_bytes
 from quorate.cli.connections.link import Cluster, Link, node_options
-from quorate.cli.connections.undos import keys_text
 from quorate.cli.exit_codes import INCOMPLETE, OK
 from quorate.cli.output.json_values import iso_time, key_fields
 from quorate.cli.output.plain_values import (

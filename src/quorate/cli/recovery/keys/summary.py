@@ -9,9 +9,8 @@ from typing import Final
 import click
 import msgspec
 
-from quorate.base.plain_text import printable, quote_shell_word
+from quorate.base.plain_text import keys_text, printable, quote_shell_word
 from quorate.cli.connections.cluster_link import sleep_poll_interval
-from quorate.cli.connections.undos import keys_text
 from quorate.cli.output.tables import show_document, show_message
 from quorate.cli.recovery.keys.comparison import KeyComparison
 from quorate.cli.recovery.keys.plan import COPIES, WRITES, KeyPlan

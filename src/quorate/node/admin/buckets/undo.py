@@ -5,7 +5,7 @@ rollback return part of a bucket.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 
@@ -17,7 +17,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.interface.reports.buckets import EpochIds
-from quorate.interface.undo import NAMES_MAX, RollbackPreview, describe_undo
+from quorate.interface.undo import NAMES_MAX, RemovalForecast, RollbackPreview, describe_undo
 from quorate.metadata.bucket_epochs import Author, Undo, names_matching
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.rollback_choice import undo_to_roll_back
@@ -26,7 +26,7 @@ from quorate.metadata.undo_losses import loss_text, losses_in, shown_name
 from quorate.net.waits import run
 from quorate.node.admin.buckets.epoch_changes import BucketEpochChanges
 from quorate.node.admin.reports.bucket_census import BucketCensus
-from quorate.node.common.component import Component, Reply
+from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
 from quorate.replica.disk_space import DiskWatch
@@ -79,6 +79,16 @@ class UndoService(Component):
 
     def roll_back(self, bucket: bytes, undo_id: int, by: Author, reply: Reply[EpochIds], force: bool = False) -> None:
         self._changes.roll_back(bucket, undo_id, by, reply, force)
+
+    def forecast_removal(
+        self,
+        buckets: Sequence[bytes],
+        spared: Sequence[bytes],
+        by: Author,
+        reply: Reply[RemovalForecast],
+        force: bool = False,
+    ) -> None:
+        run_command(self._changes.forecast(buckets, spared, by, force), reply)
 
     def preview(self, bucket: bytes, undo_id: int, reply: Callable[[RollbackPreview | Failure], None]) -> None:
         run(self._preview(bucket, undo_id), reply)

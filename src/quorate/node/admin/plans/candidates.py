@@ -29,7 +29,7 @@ from quorate.metadata.plans.removal_advice import names_for_command
 from quorate.metadata.secrets import node_id_of_key
 from quorate.metadata.workers import former_member, named_hosts, nodes_named, split_worker_name, workers_of
 from quorate.net.address import split_address
-from quorate.net.waits import run
+from quorate.net.waits import pause, run
 from quorate.node.admin.plans.reachable_members import find_reachable
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -39,6 +39,9 @@ log = logging.getLogger(__name__)
 
 CANDIDATES_MAX: Final = 256
 CANDIDATE_EXPIRY_MS: Final = 15_000.0
+CANDIDATE_OVERDUE_MS: Final = 7_000.0
+"""A running candidate contacts each member every one to five seconds (`server.cluster.candidacy_rounds`)."""
+_POLL_MS: Final = 50.0
 _NODE_ID_DIGITS: Final = 32
 assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be joined by one plan"
 
@@ -119,6 +122,31 @@ class Candidates(Component):
                 f"start --name NAME --data DIR --region {region} --join {self._own_peer_address()}`"
             )
         return found
+
+    async def wait_for_announcements(self, members: Sequence[Member]) -> None:
+        """Wait until each candidate among `members` has announced itself again, or is overdue. Members may be unable
+        to connect to a candidate, so they cannot probe it."""
+        clock = self._ports.clock
+        began_ms = clock.monotonic_ms()
+        while any(
+            clock.monotonic_ms() - CANDIDATE_OVERDUE_MS <= when_ms < began_ms
+            for when_ms in self._announcement_times_ms(members).values()
+        ):
+            await pause(self._ports, _POLL_MS)
+
+    def silence_warnings(self, members: Sequence[Member]) -> list[str]:
+        """Warn of the candidates among a plan's `members` that are overdue."""
+        due_ms = self._ports.clock.monotonic_ms() - CANDIDATE_OVERDUE_MS
+        silent = [number for number, when_ms in self._announcement_times_ms(members).items() if when_ms < due_ms]
+        return [
+            f"{name}: no longer asking to join, and probably stopped. Start it first. Otherwise the change waits for a "
+            "minute, and is then aborted"
+            for name in names_for_command(members, silent)
+        ]
+
+    def _announcement_times_ms(self, members: Sequence[Member]) -> dict[int, float]:
+        times_ms = {one.id: when_ms for one, when_ms in self.current_candidates()}
+        return {member.number: times_ms[member.id] for member in members if member.id in times_ms}
 
     def setting_warnings(self, members: Sequence[Member]) -> list[str]:
         """Warn of each candidate among a plan's `members` whose settings would fail some clients."""

@@ -8,6 +8,7 @@ majority.
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
 from quorate.base.errors import CallerError
-from quorate.base.failure import Failure
+from quorate.base.failure import Code, CodedError, Failure
 from quorate.base.members import Member
 from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
@@ -120,6 +121,20 @@ class Reconfiguration(Component):
         """Reply with what `change` would do, and with anything that would block it. Nothing is changed."""
         run_command(self._preview_plan(change), reply)
 
+    def plan_with_live_candidates(self, change: MembershipChange, reply: Reply[PlanDocument]) -> None:
+        """Like `plan`, but take a few seconds to notice a candidate that has only just stopped."""
+
+        async def preview() -> PlanDocument | Failure:
+            await self._wait_for_candidates(change)
+            return await self._preview_plan(change)
+
+        run_command(preview(), reply)
+
+    async def _wait_for_candidates(self, change: MembershipChange) -> None:
+        if isinstance(change, Join | Replace) and self._view.ring.transition is None:
+            with suppress(CallerError):  # Planning reports a wrong name.
+                await self._candidates.wait_for_announcements(self._joining_members_of(change, 0))
+
     async def _preview_plan(self, change: MembershipChange) -> PlanDocument | Failure:
         if failure := await wait_for_majority(self._node):
             return failure
@@ -137,25 +152,37 @@ class Reconfiguration(Component):
         apply_remedy(begun, removal.remedy)
         blocked = plan_obstacles(self._view, self._peers, begun, removal.stopped)
         blocked += refusal_reasons(begun, survey, removal.remedy)
-        warnings += [*self._liveness_warnings(change), *remedy_warnings(removal.remedy)]
+        warnings += [*self._liveness_warnings(change, found), *remedy_warnings(removal.remedy)]
         warnings += self._candidates.setting_warnings(found.after.members)
         if len(found.after.members) > len(present.ring.members):
             warnings += balance_warnings(present.ring.partitions, len(found.after.members))
         return replace(
-            document, warnings=warnings, blocked=blocked, bytes_unknown=stored is None and document.copies > 0
+            document,
+            warnings=warnings,
+            blocked=blocked,
+            bytes_unknown=stored is None and document.copies > 0,
+            options=["stopped"] if self._stopped_leavers(change) and not removal.stopped else [],
         )
 
     def commit(
-        self, change: MembershipChange, plan_id: str, reply: Reply[TransfersDocument], amend: Amendment | None = None
+        self,
+        change: MembershipChange,
+        plan_id: str,
+        reply: Reply[TransfersDocument],
+        amend: Amendment | None = None,
+        accepted: Sequence[str] | None = None,
     ) -> None:
-        """Begin the plan for `change`, if it still has the id `plan_id`, and reply with its progress."""
-        run_command(self._commit_plan(change, plan_id, amend), reply)
+        """Begin the plan for `change`, if it still has the id `plan_id`, and reply with its progress. If the operator
+        has `accepted` the plan's warnings, refuse any further risk."""
+        run_command(self._commit_plan(change, plan_id, amend, accepted), reply)
 
     async def _commit_plan(
-        self, change: MembershipChange, plan_id: str, amend: Amendment | None
+        self, change: MembershipChange, plan_id: str, amend: Amendment | None, accepted: Sequence[str] | None
     ) -> TransfersDocument | Failure:
+        if accepted is not None:
+            await self._wait_for_candidates(change)
         if isinstance(change, Removal) and change.stopped and not change.even_if_running:
-            advice = "Stop it first, or leave out --stopped so that it hands over its data"
+            advice = "Stop it first, or remove it without declaring it stopped, so that it hands over its data"
             await self._check_stopped(self._members_named(change.target), advice)
         survey = await self._survey_traces_for(change)
         remedy = _removal_options(change).remedy
@@ -175,12 +202,24 @@ class Reconfiguration(Component):
                     transition = present.ring.transition
                     if transition is not None and transition.plan == plan_id:
                         raise CallerError(f"plan {plan_id} has already started. `quorate transfers` shows its progress")
-                    raise CallerError("the ring has changed since this plan was made. Make a new plan")
-                found = replace(found, id=plan_id)
-                made[:] = [(present, _apply_and_check_remedy(started(present, found, buckets), survey, remedy))]
+                    raise _outdated_plan_error("the ring has changed")
+                after = started(present, replace(found, id=plan_id), buckets)
+                if accepted is not None and not set(self._risks(change, found, present, after)) <= set(accepted):
+                    raise _outdated_plan_error("a further risk has arisen")
+                made[:] = [(present, _apply_and_check_remedy(after, survey, remedy))]
             return amend(*made[0]) if amend else made[0][1]
 
         return await self._decide_and_report(begun)
+
+    def _risks(
+        self, change: MembershipChange, plan: Plan, before: ClusterMetadata, begun: ClusterMetadata
+    ) -> list[str]:
+        """The warnings and obstacles of a preview that can change while its plan keeps its id."""
+        return [
+            *loss_warnings(losses(before, side_of(before.ring), plan.stopped)),
+            *self._liveness_warnings(change, plan),
+            *plan_obstacles(self._view, self._peers, begun, _removal_options(change).stopped),
+        ]
 
     def abort(self, reply: Reply[TransfersDocument]) -> None:
         """Abort the current plan, unless reads have already moved to the new replicas."""
@@ -246,7 +285,7 @@ class Reconfiguration(Component):
             running = host_names(self._view, present)
             by = ", ".join(host_names(self._view, probers))
             text = f"{', '.join(running)} {'is' if len(running) == 1 else 'are'} running and answered {by} just now"
-            raise CallerError(f"{text}. {advice}. To continue anyway, add --even-if-running")
+            raise CodedError(f"{text}. {advice}", Code.STILL_RUNNING)
 
     async def announce_address(self, own: Member) -> float | None:
         """Update this node's addresses and name in the ring if they have changed, retrying until that is decided.
@@ -321,24 +360,41 @@ class Reconfiguration(Component):
             case SwitchRegion(region):
                 return plan_switch(present, region.name)
 
-    def _liveness_warnings(self, change: MembershipChange) -> list[str]:
-        """Return warnings if `change` treats a running member as stopped, or an unreachable one as running."""
-        if not isinstance(change, Removal):
-            return []
+    def _liveness_warnings(self, change: MembershipChange, plan: Plan) -> list[str]:
+        """Warn of the joining and leaving nodes that do not run, or that are declared stopped."""
+        warnings = self._candidates.silence_warnings(plan.after.members)
+        if isinstance(change, Leave | Replace) and change.stopped:
+            warnings.append(self._declared_stopped_warning(change))
+        elif away := self._stopped_leavers(change):
+            warnings.append(self._absent_leavers_warning(away))
+        return warnings
+
+    def _declared_stopped_warning(self, change: Leave | Replace) -> str:
         numbers = self._members_named(change.target)
-        down = [number for number in self._peers.unusable() if not self._peers.connected(number)]
-        running = [number for number in numbers if self._peers.usable(number)]
-        if change.stopped and running:
-            return [f"{', '.join(host_names(self._view, running))}: still running, so --stopped will be refused"]
-        away = [number for number in numbers if number in down]
-        if change.stopped or not away:
-            return []
-        way_out = "add --stopped" if down == sorted(away) else f"run {removal_command(self._view, down)}"
-        them = "them" if len(host_names(self._view, away)) > 1 else "it"
-        return [
-            f"{', '.join(host_names(self._view, away))}: not answering, and the plan waits for {them}. If"
-            f" {', '.join(host_names(self._view, down))} will not come back, {way_out}"
-        ]
+        if not change.even_if_running and (running := list(filter(self._peers.usable, numbers))):
+            return f"{', '.join(host_names(self._view, running))}: still running, so the removal will be refused"
+        names = ", ".join(host_names(self._view, numbers))
+        return f"{names}: declared stopped. Writes that no other node holds, such as those with w=1, are given up"
+
+    def _absent_leavers_warning(self, away: list[int]) -> str:
+        names = host_names(self._view, away)
+        them = "them" if len(names) > 1 else "it"
+        text = (
+            f"{', '.join(names)}: not answering, and the plan waits for {them}. If it then goes on without {them}, "
+            f"writes that no other node holds are given up. To keep those, start {them} first"
+        )
+        down = self._stopped_members()
+        if down == sorted(away):
+            return text
+        lost = ", ".join(host_names(self._view, down))
+        return f"{text}. If {lost} will not come back, run {removal_command(self._view, down)}"
+
+    def _stopped_members(self) -> list[int]:
+        return [number for number in self._peers.unusable() if not self._peers.connected(number)]
+
+    def _stopped_leavers(self, change: MembershipChange) -> list[int]:
+        leaving = self._members_named(change.target) if isinstance(change, Removal) else []
+        return [number for number in self._stopped_members() if number in leaving]
 
     def _joining_members_of(self, change: Join | Replace, last_number: int) -> list[Member]:
         """Return the waiting nodes that `change` adds, as members numbered from `last_number` + 1."""
@@ -407,6 +463,10 @@ class Reconfiguration(Component):
             losses=at_risk,
             consequences=effects,
         )
+
+
+def _outdated_plan_error(cause: str) -> CodedError:
+    return CodedError(f"{cause} since this plan was made. Make a new plan", Code.PREVIEW_OUTDATED)
 
 
 def _has_pinned_buckets(metadata: ClusterMetadata) -> bool:

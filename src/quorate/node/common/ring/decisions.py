@@ -291,10 +291,8 @@ class RingDecisions(Component):
     def _disk_failure(self, sent: bool) -> Failure:
         cause = f"this node could not store the ring: {self._read_only_mode.reason}"
         if sent:
-            return Failure(
-                "unknown", f"{cause}; the other members may have decided the change. Check with --node and another node"
-            )
-        return Failure("unavailable", f"{cause}; use --node with another node")
+            return Failure("unknown", f"{cause}; the other members may have decided the change. Check on another node")
+        return Failure("unavailable", f"{cause}; use another node")
 
     def _on_attempt_begun(self, attempt: int, proposer: Proposer) -> None:
         if attempt == self._attempt_number and self._current_change is not None:

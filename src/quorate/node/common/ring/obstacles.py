@@ -186,12 +186,8 @@ def plan_obstacles(view: NodeView, peers: Peers, begun: ClusterMetadata, stopped
         return [_advice_on_slow(view, slow, "so this change cannot begin. Try again")]
     gone = [number for number in down if not peers.connected(number)]
     leaves = not stopped and all(number in transition.leaving for number in needed)
-    way_out = (
-        "add --stopped to accept the loss of data that no other node has"
-        if leaves
-        else f"run {removal_command(view, gone)}"
-    )
     them, are = ("them", "they are") if len(host_names(view, needed)) > 1 else ("it", "it is")
+    way_out = f"declare {them} stopped" if leaves else f"run {removal_command(view, gone)}"
     return [
         f"{_format_members(view, needed)}: not answering, and this change needs data from {them}. Start {them} first. "
         f"If {are} lost for good, {way_out}"

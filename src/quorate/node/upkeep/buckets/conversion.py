@@ -27,10 +27,11 @@ from quorate.base.limits import (
     SCAN_PARTITIONS_MAX,
     SCAN_RECORDS_PER_OPERATION,
 )
-from quorate.base.plain_text import printable
+from quorate.base.plain_text import printable, quote_operands
 from quorate.dynamo.gossip.gossip import RingRank
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
+from quorate.metadata.bucket_epochs import BucketEpochs
 from quorate.metadata.plans.succession import abort_conversion
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
@@ -434,7 +435,7 @@ class Conversion(Component):
             return
         self._is_aborting = True
         try:
-            reason = _describe_siblings(key)
+            reason = _describe_siblings(key, self._view.bucket_epochs)
             await self._decisions.decided(partial(abort_conversion, began=transition.began, reason=reason))
         finally:
             self._is_aborting = False
@@ -499,12 +500,16 @@ class Conversion(Component):
         return next((reply.body for reply in replies.values() if reply.body), None)
 
 
-def _describe_siblings(key: bytes) -> str:
+def _describe_siblings(key: bytes, epochs: BucketEpochs) -> str:
     _, bucket, name = split_storage_key(key)
+    where = f"bucket '{printable(bucket_name(bucket))}'"
+    remedy = "Merge them first"
+    if epochs.is_previous(bucket):
+        where = f"the earlier version that {where} keeps for a rollback"
+        remedy = f"To discard that version, run `quorate bucket prune {quote_operands(bucket_name(bucket))}`"
     return (
-        f"nothing was changed, because the key '{printable(name)}' in bucket '{printable(bucket_name(bucket))}' has "
-        "siblings, and other keys may too. Merge them first. To keep only the latest sibling of each key, add "
-        "--drop-siblings, or the option drop_siblings=true"
+        f"nothing was changed, because the key '{printable(name)}' in {where} has siblings, and other keys may too. "
+        f"{remedy}. To keep only the latest sibling of each key, set drop_siblings=true"
     )
 
 

@@ -199,7 +199,7 @@ def test_an_unreachable_region_that_orders_pops_must_be_declared_stopped_to_leav
     for node in EU:
         cluster.kill(node)
     cluster.world.run(3_000)
-    assert "--stopped" in str(cluster.remove_first())
+    assert "stopped" in str(cluster.remove_first())
     assert not cluster.remove_first(stopped=True)
     cluster.until_steady()
     assert cluster.call(3, on_key("SET @ a; GETDEL @")) == b"a"
