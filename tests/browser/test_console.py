@@ -51,6 +51,7 @@ def test_a_read_only_user_gets_no_edit_controls_and_cannot_run_write_commands(
         assert enter_command(page, "GET carts:alice") == '"milk"'
         for line in ("DEL carts:alice", "GET payroll:boss", "KV.STATUS"):
             assert enter_command(page, line).startswith("NOPERM")
+        assert enter_command(page, "FLUSHALL").startswith("NOPERM")
         page.open("data/payroll")
         page.until(lambda: "payroll" in page.text("keys-note"), "the listing is refused")
         assert not page["keys-more"].is_displayed()

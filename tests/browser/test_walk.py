@@ -260,6 +260,23 @@ def test_the_walk_names_what_the_replicas_hold_at_a_cut_that_does_not_fit(page, 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("steps", [1, 2])
+def test_leaving_the_walk_heals_only_its_own_cut(page, terminal, steps):
+    take_steps(page, steps)
+    (far,) = shown_copies(page)[1]
+    (other,) = {"n2", "n3"} - {far}
+    terminal(f"quorate local cut {other}")
+    wait_for_detour(page, "blocked", other)
+    page.open()
+    wait_for_detour(page, "blocked", other)
+    page.press("walk-leave")
+    page.until(lambda: page.attribute("walk", "data-phase") == "idle", "the walk has ended")
+    assert states(page) == {"n1": "running", far: "running", other: "cut"}
+    terminal(f"quorate local heal {other}")
+    take_step(page)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["kill", "pause"])
 def test_the_walk_offers_to_end_a_fault_that_is_not_its_own(page, terminal, action):
     page.driver.execute_script(RECORD_ALARMS)

@@ -33,6 +33,26 @@ def test_dashboard_scripts_never_insert_text_as_markup_or_load_external_resource
     assert len(text.splitlines()) <= 400
 
 
+def matches_of_wording(script: str) -> list[str]:
+    """Find searches for a phrase, and searches or comparisons in the fields that hold a node's sentences."""
+    search = r"\.(?:includes|startsWith|endsWith|indexOf|match|search)\("
+    sentence = r"\b(?:message|detail|reason|error|advice|remedy|warning|\w+_because)\??"
+    phrase = r"""["`/][^"`/]*[a-z]{2} [a-z]{2}"""
+    patterns = (
+        search + phrase,
+        sentence + search + '["`/]',
+        sentence + r' [!=]== "\w',
+        rf"\.test\([\w.?]*{sentence}\)",
+    )
+    return re.findall("|".join(patterns), script)
+
+
+def test_no_dashboard_script_depends_on_the_wording_of_a_message() -> None:
+    for bad in ('text.includes("is still delivering")', 'error.message.startsWith("no")', "/full/.test(error.message)"):
+        assert matches_of_wording(bad)
+    assert {name: found for name in ASSET_NAMES if (found := matches_of_wording(asset_text(name)))} == {}
+
+
 @pytest.mark.extended
 @pytest.mark.needs("biome")
 def test_the_dashboard_scripts_pass_the_formatter_and_the_linter() -> None:

@@ -14,7 +14,7 @@ import { drawHistory, setUpHistory } from "./history.js";
 import { drawIndexes } from "./indexes.js";
 import { drawLinks } from "./links.js";
 import { drawLocal, fetchCluster, isLocal, setUpLocal } from "./local.js";
-import { drawMembers, drawTransfer, members, setUpMembership } from "./membership.js";
+import { drawMembers, drawTransfer, members } from "./membership.js";
 import { unescaped } from "./names.js";
 import { drawNetwork } from "./network.js";
 import { drawNodes } from "./nodes.js";
@@ -163,7 +163,6 @@ setUpLocal(() => wake());
 setUpLogout(() => {
   isLoggedOut = true;
 });
-setUpMembership();
 setUpRing();
 setUpTables();
 setUpWalk(() => wake());

@@ -1,17 +1,15 @@
 // The Commands view: a command line like redis-cli's.
 // Each request has its own connection, so the page remembers SELECT, and holds a transaction back until EXEC.
 
-import { confirmed } from "./confirm.js";
+import { sendConfirmed } from "./confirm.js";
 import { byId, h, prose, show } from "./dom.js";
-import { undoNotes } from "./flush.js";
 import { highlighted, parse } from "./json.js";
 import { shown } from "./names.js";
-import { call, fieldsOf, run, split } from "./redis.js";
+import { call, commandsRequest, fieldsOf, split } from "./redis.js";
 
 const LINES_MAX = 200;
 const QUEUED_MAX = 900;
 const HINTS_MAX = 6;
-const DESTRUCTIVE = ["FLUSHALL", "FLUSHDB", "KV.DROP"];
 const typed = []; // Never stored, because a line may contain a password.
 let recalled = 0;
 let database = "0";
@@ -113,18 +111,6 @@ async function execute(command) {
     );
   if (name === "HELP")
     return h("p", {}, prose("Type the start of a command to see its summary. `COMMAND LIST` shows all commands."));
-  if (DESTRUCTIVE.includes(name)) {
-    const bucket = { "KV.DROP": command[1], FLUSHDB: database === "0" ? undefined : `redis-db-${database}` }[name];
-    const notes = await undoNotes(bucket).catch(() => ["Whether this can be undone is unknown."]);
-    byId("command").blur(); // Otherwise Chromium returns the focus without a caret.
-    const isWanted = await confirmed({
-      question: "Delete all of these keys?",
-      subject: command.map(shown).join(" "),
-      notes,
-    });
-    byId("command").focus();
-    if (!isWanted) return h("p", { class: "note" }, "Not run.");
-  }
   if (name === "MULTI" && !queued) {
     queued = [command];
     return view({ status: "OK" });
@@ -134,9 +120,17 @@ async function execute(command) {
     queued.push(command);
     return view({ status: "QUEUED" });
   }
-  const commands = [...(database === "0" ? [] : [["SELECT", database]]), ...(queued ?? []), command];
+  const transaction = (name === "DISCARD" ? queued?.slice(0, 1) : queued) ?? [];
+  const commands = [...(database === "0" ? [] : [["SELECT", database]]), ...transaction, command];
   queued = null;
-  const { replies, truncated } = await run(...commands);
+  const sent = await sendConfirmed({
+    ...commandsRequest(commands),
+    question: transaction.length ? "Run this transaction?" : "Run this command?",
+    subject: transaction.length ? "" : command.map(shown).join(" "),
+    action: "Run",
+  });
+  if (!sent) return h("p", { class: "note" }, "Not run.");
+  const { replies, truncated } = sent.reply;
   if (name === "SELECT" && replies.at(-1)?.status) database = String(Number(command[1]));
   const last = replies.length === commands.length ? replies.splice(-1) : [];
   return [...replies.filter((reply) => reply?.error), ...last]

@@ -182,7 +182,7 @@ function drawEvents() {
           { scope: "row", title: nodes.sort().join(", ") },
           nodes.length > 3 ? counted(nodes.length, "node") : nodes.join(", "),
         ),
-        h("td", { class: "text wide" }, prose(text.replace(/\[Errno \d+\] /, ""))),
+        h("td", { class: "text wide" }, prose(text)),
       ),
     ),
     "The nodes have logged nothing.",

@@ -1,7 +1,8 @@
 // Who belongs to the cluster. Every change is planned first, shown, and done only when it is confirmed.
 
 import { get, send } from "./api.js";
-import { byId, h, number, prose, say, show, size, sum, table } from "./dom.js";
+import { perform } from "./confirm.js";
+import { byId, fact, h, number, prose, show, size, sum, table } from "./dom.js";
 import { byHost, hostRows, hostState, namesText } from "./hosts.js";
 import { regionCell, several } from "./regions.js";
 import { jobTable } from "./tasks.js";
@@ -12,72 +13,40 @@ const STAGES = {
   "read old": "Data is being copied to the new replicas.",
   "read new": "The data is copied, and reads are moving to the new replicas.",
 };
-let confirmed = null;
+const FLAG_LABELS = {
+  stopped: "It has stopped for good. Do not wait for it, and give up the writes that only it holds.",
+};
 let drawn = "";
 
-export function setUpMembership() {
-  byId("plan-cancel").addEventListener("click", () => byId("plan").close());
-  byId("plan-confirm").addEventListener("click", () => confirmed?.());
-}
+/** Show the plan for `kind` with `change`, and start it if it is confirmed. */
+const propose = (question, kind, change) =>
+  perform(byId("membership-result"), {
+    preview: (flags) => send("POST", PATH + kind, { ...change, ...flags }),
+    commit: ({ id, warnings }, flags) => send("POST", PATH + kind, { ...change, ...flags, commit: id, warnings }),
+    question,
+    action: kind === "abort" ? "Abort the change" : "Start",
+    details: movesOf,
+    flagLabels: FLAG_LABELS,
+    check: "See “Change in progress”.",
+    done: () => (kind === "abort" ? "The change is aborted." : "The change has begun."),
+  });
 
-/** Show the plan for `kind` with `change`, and do it if it is confirmed. */
-export async function propose(kind, change, result = byId("membership-result")) {
-  try {
-    const plan = await send("POST", PATH + kind, change);
-    describe(kind, change, plan);
-    confirmed = () => commit(kind, change, plan.id, result);
-    byId("plan").showModal();
-  } catch (error) {
-    say(result, `Not possible: ${error.message}`, true);
-  }
-}
-
-async function commit(kind, change, id, result) {
-  confirmed = null;
-  byId("plan").close();
-  try {
-    await send("POST", PATH + kind, { ...change, commit: id });
-    say(result, kind === "abort" ? "The change is being aborted." : "The change has begun.");
-  } catch (error) {
-    say(result, `Not started: ${error.message}`, true);
-  }
-}
-
-function describe(kind, change, plan) {
-  byId("plan-title").textContent = `Plan: ${kind} ${change.node || change.region || ""}`;
-  const facts =
-    plan.partitions_moved === undefined
-      ? []
-      : [
-          [
-            "partitions that get another owner",
-            `${number(plan.partitions_moved)} (at least ${number(plan.fewest_moves)} must)`,
-          ],
-          [
-            "copies to make",
-            `${number(plan.copies)}, ${plan.bytes_unknown ? "of unknown size" : `about ${size(plan.bytes)}`}`,
-          ],
-        ];
+function movesOf(plan) {
+  if (plan.partitions_moved === undefined) return [];
+  const copied = plan.bytes_unknown ? "of unknown size" : `about ${size(plan.bytes)}`;
   const flows = [...flowsByHost(plan)].map(([ends, count]) => h("li", {}, `${ends}: ${number(count)} partitions`));
-  show(
-    byId("plan-body"),
+  return [
     h(
       "dl",
       { class: "facts" },
-      facts.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+      fact(
+        "partitions that get another owner",
+        `${number(plan.partitions_moved)} (at least ${number(plan.fewest_moves)} must)`,
+      ),
+      fact("copies to make", `${number(plan.copies)}, ${copied}`),
     ),
     h("ul", {}, flows),
-    h(
-      "ul",
-      {},
-      (plan.consequences ?? []).map((text) => h("li", {}, text)),
-    ),
-    h(
-      "ul",
-      {},
-      [...(plan.blocked ?? []), ...plan.warnings].map((warning) => h("li", { class: "error" }, warning)),
-    ),
-  );
+  ];
 }
 
 /** The number of partitions that move, by "from → to". */
@@ -141,7 +110,7 @@ export function drawMembers({ members, candidates }, cluster, plan, { defaults, 
       h("td", {}, first.zone || "–"),
       h("td", {}, distinct("weight").join(", ")),
       h("td", {}, `${((100 * sum(workers.map((one) => one.owns))) / partitions).toFixed(1)} %`),
-      h("td", {}, !plan && actions({ name, state, weight: first.weight }, newHosts, canLeave(workers, members, n))),
+      h("td", {}, !plan && actions({ name, weight: first.weight }, newHosts, canLeave(workers, members, n))),
     );
   };
   const isTroubled = (member) => member.state !== "up" || member.side !== "stays";
@@ -158,14 +127,16 @@ export function drawMembers({ members, candidates }, cluster, plan, { defaults, 
               {},
               h("span", { class: "name" }, name),
               `${candidate.region || ""} ${candidate.host || ""} ${candidate.client_address || ""}`,
-              !plan && button("Join …", `join-${name}`, () => propose("join", { node: name })),
+              !plan && button("Join …", `join-${name}`, () => propose(`Let ${name} join?`, "join", { node: name })),
             ),
           ),
           ...waiting.map((region) =>
             h(
               "li",
               {},
-              button(`Join all in ${region} …`, `join-region-${region}`, () => propose("join", { region })),
+              button(`Join all in ${region} …`, `join-region-${region}`, () =>
+                propose(`Let all in ${region} join?`, "join", { region }),
+              ),
             ),
           ),
         ]
@@ -190,7 +161,6 @@ function canLeave(leaving, members, n) {
 }
 
 function actions(member, candidates, mayLeave) {
-  const stopped = member.state === "down" ? { stopped: true } : {};
   const weight = h("input", {
     type: "number",
     min: 1,
@@ -200,10 +170,16 @@ function actions(member, candidates, mayLeave) {
     "aria-label": `Weight of ${member.name}`,
   });
   const row = [
-    mayLeave && button("Leave …", `leave-${member.name}`, () => propose("leave", { node: member.name, ...stopped })),
+    mayLeave &&
+      button("Leave …", `leave-${member.name}`, () =>
+        propose(`Remove ${member.name}?`, "leave", { node: member.name }),
+      ),
     weight,
     button("Set weight …", `weigh-${member.name}`, () =>
-      propose("weight", { node: member.name, weight: Number(weight.value) }),
+      propose(`Change the weight of ${member.name} to ${weight.value}?`, "weight", {
+        node: member.name,
+        weight: Number(weight.value),
+      }),
     ),
   ];
   if (candidates.length) {
@@ -215,7 +191,7 @@ function actions(member, candidates, mayLeave) {
     row.push(
       by,
       button("Replace …", `replace-${member.name}`, () =>
-        propose("replace", { node: member.name, by: by.value, ...stopped }),
+        propose(`Replace ${member.name} with ${by.value}?`, "replace", { node: member.name, by: by.value }),
       ),
     );
   }
@@ -246,7 +222,8 @@ export function drawTransfer(transfers, members) {
       { class: "note" },
       [...(transfers.blocked || []), ...(transfers.waiting || [])].map((text) => h("li", {}, text)),
     ),
-    transfers.stage !== "read new" && button("Abort …", "abort", () => propose("abort", {})),
+    transfers.stage !== "read new" &&
+      button("Abort …", "abort", () => propose("Abort the change in progress?", "abort", {})),
   );
 }
 

@@ -1,9 +1,10 @@
 // Redis commands over HTTP: splitting a typed line, sending commands, and parsing their replies.
 
-import { send } from "./api.js";
+import { Problem, send } from "./api.js";
 import { bytesOf, nameOf } from "./names.js";
 
 const COMMANDS_PATH = "/v1/commands";
+const STATUS_BY_PREFIX = { UNKNOWN: 504, NOPERM: 403 };
 const ESCAPES = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
 
 /** The arguments in a line, quoted as in redis-cli. Throws if a quote is not closed. */
@@ -27,11 +28,21 @@ function unquoted(text) {
   return nameOf(Uint8Array.from((text.match(/\\x[0-9a-fA-F]{2}|\\.|[^\\]+/gu) ?? []).flatMap(bytes)));
 }
 
-/** Run commands on one connection: `{replies, truncated}`. A reply is a name (see names.js), null, an array, `{status}`, `{error}` or `{integer}`. */
-export const run = (...commands) => runAt(COMMANDS_PATH, commands);
+/** A request for `sendConfirmed` that runs commands on one connection. Its reply is that of `runAt`. */
+export const commandsRequest = (commands) => ({
+  preview: (_flags, outdated) => send("POST", `${COMMANDS_PATH}/preview`, { commands, outdated }),
+  commit: ({ id }) => runAt(COMMANDS_PATH, commands, id),
+});
 
-async function runAt(path, commands) {
-  const { resp, truncated } = await send("POST", path, { commands });
+/** The same for one command. Its reply is that of `call`. */
+export function commandRequest(command) {
+  const { preview, commit } = commandsRequest([command]);
+  return { preview, commit: (shown) => commit(shown).then(onlyReply) };
+}
+
+/** Resolves to `{replies, truncated}`. A reply is a name (see names.js), null, an array, `{status}`, `{error}` or `{integer}`. */
+async function runAt(path, commands, commit) {
+  const { resp, truncated } = await send("POST", path, { commands, commit });
   const bytes = bytesOf(resp);
   let at = 0;
   const read = () => {
@@ -53,18 +64,18 @@ async function runAt(path, commands) {
 }
 
 /** The reply to one command. Throws if it is an error. */
-export const call = (...command) => callAt(COMMANDS_PATH, command);
+export const call = (...command) => runAt(COMMANDS_PATH, [command]).then(onlyReply);
 
 /** The same on another node of `quorate up`, even if it is cut off. */
-export const callOn = (node, ...command) => callAt(`/v1/local/${encodeURIComponent(node)}/commands`, command);
+export const callOn = (node, ...command) =>
+  runAt(`/v1/local/${encodeURIComponent(node)}/commands`, [command]).then(onlyReply);
 
-async function callAt(path, command) {
-  const {
-    replies: [reply],
-    truncated,
-  } = await runAt(path, [command]);
-  if (truncated || reply?.error) throw new Error(reply?.error ?? "The reply is too long to show.");
-  return reply;
+/** An error reply becomes a `Problem`, by its prefix and its code (docs/reference/error-codes.md). */
+function onlyReply({ replies: [reply], truncated }) {
+  if (truncated) throw new Problem(500, "the reply is too long to show");
+  if (!reply?.error) return reply;
+  const [, prefix, detail, code] = /^(\S*) ?(.*?)(?:; code=([a-z-]+))?$/s.exec(reply.error);
+  throw new Problem(STATUS_BY_PREFIX[prefix] ?? 400, detail, { code });
 }
 
 /** An object from a reply that alternates names and values. Integers become numbers. */

@@ -10,7 +10,7 @@ let unstored = {}; // The notes, if the browser refuses to store them.
 
 /**
  * The notes that all tabs share: the cart's `key` while a walk runs, the node that it `added`, the same name in `joined`
- * once that was a member, `skipsWipe`, and the `leftover` member of an earlier walk.
+ * once that was a member, `cutMs`, the time of the request for the story's cut, `skipsWipe`, and the `leftover` member of an earlier walk.
  */
 export function readNotes(cluster) {
   let notes = unstored;
@@ -47,10 +47,13 @@ export async function observe(notes) {
   ]);
   const cluster = await fetchCluster(); // Last, so that it includes every fault that has affected the copies.
   const replicas = place.preference_list;
-  const cutOff = replicas.find((name) => stateOf({ cluster }, name) === "cut");
+  const [firstCut] = cluster.processes
+    .filter(({ name, state }) => state === "cut" && replicas.includes(name))
+    .sort((one, other) => one.request.unix_ms - other.request.unix_ms);
+  const cutOff = firstCut?.name;
   const far = cutOff ?? replicas.findLast((name) => name !== cluster.seen_by);
   const near = replicas.find((name) => name !== far);
-  const scene = { ...notes, place, properties, candidates, cluster, far, near, isCut: Boolean(cutOff) };
+  const scene = { ...notes, place, properties, candidates, cluster, far, near, isCut: Boolean(cutOff), firstCut };
   const added = requestedSinceWrite(scene, "add") ?? notes.added;
   return { ...scene, added, joined: isMember(scene, added) ? added : notes.joined };
 }

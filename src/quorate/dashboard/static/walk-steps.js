@@ -144,6 +144,9 @@ const writeFar = {
   }),
 };
 
+/** True if the copies on both sides of the first cut fit the story. */
+export const fitsCut = (scene) => [cut, writeNear, writeFar].some((step) => step.isReached(scene));
+
 const heal = {
   name: "Heal",
   label: () => "Heal the network",

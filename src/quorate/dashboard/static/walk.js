@@ -7,7 +7,7 @@ import { linkTo } from "./names.js";
 import { showPlace } from "./ring.js";
 import { afterWaiting, locate } from "./walk-position.js";
 import { BUCKET, findUnusedKey, isMember, observe, readNotes, writeNotes } from "./walk-scene.js";
-import { depart, hasCandidate, stepsFor, store, wipe } from "./walk-steps.js";
+import { depart, fitsCut, hasCandidate, stepsFor, store, wipe } from "./walk-steps.js";
 
 const WAITING_POLL_MS = 300;
 const NODES_SHOWN_MAX = 5;
@@ -31,7 +31,7 @@ export function setUpWalk(onStep) {
 }
 
 /** The node that is cut off as part of the story, if any. */
-export const nodeCutByWalk = () => (scene?.isCut && position.phase !== "blocked" ? scene.far : null);
+export const nodeCutByWalk = () => (scene?.isCut && scene.firstCut.request.unix_ms === scene.cutMs ? scene.far : null);
 
 /** Call this after each poll of a cluster of `quorate up`. */
 export function followWalk(newCluster = cluster) {
@@ -72,7 +72,9 @@ async function look() {
   try {
     scene = notes.key ? await observe(notes) : null;
     position = scene && locate(scene);
-    if (scene && readNotes(cluster).key === scene.key) note({ added: scene.added, joined: scene.joined });
+    if (scene && fitsCut(scene)) scene.cutMs = scene.firstCut.request.unix_ms;
+    if (scene && readNotes(cluster).key === scene.key)
+      note({ added: scene.added, joined: scene.joined, cutMs: scene.cutMs });
   } catch (error) {
     if (error.status === undefined) reportError(error);
     position = { phase: "waiting", reason: error.message }; // Requests may fail while nodes come and go.
@@ -111,7 +113,7 @@ async function restart() {
 
 /** End the story's cut, and stop a node that has not joined. A member has data, so its removal is left to the user. */
 async function leave() {
-  if (scene?.isCut) await actOn(scene.far, "heal");
+  if (nodeCutByWalk()) await actOn(scene.far, "heal");
   if (scene && hasCandidate(scene)) await actOn(scene.added, "kill");
   writeNotes(cluster, { leftover: scene && isMember(scene, scene.added) ? scene.added : readNotes(cluster).leftover });
   for (const id of ["walk-title", "walk-text", "walk-progress", "walk-summary"]) show(byId(id));
