@@ -846,6 +846,7 @@ def connect(
     region: str | None = None,
     *,
     direct: bool = False,
+    client_name: str | None = None,
     tracing: Any = False,
     trace_keys: bool = False,
 ) -> Connecting:
@@ -863,6 +864,9 @@ def connect(
     With `ssl=True` or "quorates://host:port", the client uses TLS, and trusts this machine's CAs. For another CA, pass
     its file: `ssl="ca.pem"`. For a client certificate, pass an `ssl.SSLContext`, which the client uses unchanged.
 
+    `client_name` identifies the program in `quorate top`, `CLIENT LIST` and the slow log. It may have 64 printable
+    ASCII characters, and no spaces.
+
     With `tracing=True`, or a `TracerProvider`, each request makes an OpenTelemetry span. Spans contain no values, and
     keys only with `trace_keys`.
 
@@ -873,5 +877,7 @@ def connect(
     addresses, login, tls = connection_options(seeds, user, password, ssl)
     # Hide the password, because test runners and error trackers show the local variables of a traceback.
     del seeds, password
-    make_calls = partial(AsyncCalls, addresses, login, given_timeout(timeout_ms), tls, region, bool(direct))
+    make_calls = partial(
+        AsyncCalls, addresses, login, given_timeout(timeout_ms), tls, region, bool(direct), client_name
+    )
     return Connecting(lambda: traced(make_calls(), tracing, trace_keys))

@@ -311,6 +311,7 @@ def connect(
     region: str | None = None,
     *,
     direct: bool = False,
+    client_name: str | None = None,
     tracing: Any = False,
     trace_keys: bool = False,
 ) -> Client:
@@ -318,7 +319,7 @@ def connect(
     addresses, login, tls = connection_options(seeds, user, password, ssl)
     # Hide the password, because test runners and error trackers show the local variables of a traceback.
     del seeds, password
-    calls = SyncCalls(addresses, login, given_timeout(timeout_ms), tls, region, bool(direct))
+    calls = SyncCalls(addresses, login, given_timeout(timeout_ms), tls, region, bool(direct), client_name)
     calls = traced(calls, tracing, trace_keys)
     calls.start()
     return Client(calls)

@@ -13,6 +13,7 @@ from quorate.base.limits import CALLS_IN_FLIGHT_MAX, CONNECTION_SILENCE_MS, HELD
 from quorate.client.calls import asynchronous as asynchronous_calls
 from quorate.client.calls.asynchronous import Session
 from quorate.client.connections import streams
+from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.streams import Connection, StreamNode, Traffic
 from quorate.client.policy.routing import Router
 from quorate.client.wire.commands import ping_command
@@ -306,7 +307,7 @@ def test_calls_in_flight_never_exceed_the_limit(monkeypatch: pytest.MonkeyPatch)
 
 def test_queued_calls_all_fail_as_not_sent_when_their_connection_is_gone() -> None:
     async def main() -> None:
-        session = Session([], None, Router(StreamNode))
+        session = Session([], Handshake(), Router(StreamNode))
         connection, _ = make_fake_connection(session.traffic)
         node = connection.node
         session.traffic.in_flight = CALLS_IN_FLIGHT_MAX

@@ -17,6 +17,8 @@ from ssl import SSLContext
 from time import monotonic
 from typing import NoReturn
 
+from msgspec.structs import replace
+
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import (
     BYTES_PER_MS_MIN,
@@ -55,15 +57,12 @@ from quorate.client.wire.protocol import (
 class Session:
     """A client's state in one event loop: connections, the ring, and the housekeeping task."""
 
-    def __init__(
-        self, seeds: Sequence[str], password: str | None, router: Router[StreamNode], tls: SSLContext | None = None
-    ) -> None:
+    def __init__(self, seeds: Sequence[str], handshake: Handshake, router: Router[StreamNode]) -> None:
         self.traffic = Traffic()
         self.router = router
         self.closed = False
         self._seeds = seeds
-        self._password = password
-        self._tls = tls
+        self._handshake = handshake
         self._retry_budget = RetryBudget()
         self._liveness = LivenessChecks(self.traffic, self.handshake)
         self.exclusive = ExclusiveStreams(self._retry_budget, self.handshake)
@@ -77,7 +76,7 @@ class Session:
         """
 
     def handshake(self) -> Handshake:
-        return Handshake(self._password, self.router.cluster_id, self._tls)
+        return replace(self._handshake, cluster_id=self.router.cluster_id)
 
     def check_open(self) -> None:
         if self.closed:
@@ -305,7 +304,7 @@ class Session:
 
     def _start_opening(self, node: StreamNode, timeout_ms: float) -> asyncio.Task[AttemptFailure | None]:
         if node.opening is None:
-            if self._tls is not None or self.router.ring is None:
+            if self._handshake.tls is not None or self.router.ring is None:
                 timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)
             handshake = self.handshake()
             if handshake.first_login:
@@ -346,7 +345,7 @@ class Session:
 
     def _first_login_ms(self) -> float:
         """Return the extra time that a node gets for a first login, because checking a password is slow."""
-        return LOGIN_PATIENCE_MS if self._password is not None and self.router.cluster_id is None else 0.0
+        return LOGIN_PATIENCE_MS if self._handshake.password is not None and self.router.cluster_id is None else 0.0
 
     async def _run_housekeeping(self) -> None:
         """Poll for newer rings, probe suspected nodes and decay latency estimates, until the client is closed."""
@@ -463,15 +462,15 @@ class AsyncCalls:
         tls: SSLContext | None = None,
         region: str | None = None,
         direct: bool = False,
+        client_name: str | None = None,
     ) -> None:
         self._given_timeout_ms = timeout_ms
         self.timeout_ms = timeout_ms or float(REQUEST_TIMEOUT_DEFAULT_MS)
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
         self.index_checks = IndexChecks()
         self._seeds = seeds
-        self._password = password
-        self._tls = tls
-        self._session = Session(seeds, password, Router(StreamNode, region, seeds if direct else ()), tls)
+        self._handshake = Handshake(password, None, tls, client_name)
+        self._session = Session(seeds, self._handshake, Router(StreamNode, region, seeds if direct else ()))
         """The session that was used most recently."""
         self._sessions = {self._session.traffic.loop: self._session}
 
@@ -552,7 +551,8 @@ class AsyncCalls:
 
     def with_own_connections(self) -> AsyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""
-        other = AsyncCalls(self._seeds, self._password, self._given_timeout_ms, self._tls)
+        own = self._handshake
+        other = AsyncCalls(self._seeds, own.password, self._given_timeout_ms, own.tls, client_name=own.client_name)
         other._session.router = self._session.router.unconnected_copy()
         return other
 
@@ -579,7 +579,7 @@ class AsyncCalls:
         loop = asyncio.get_running_loop()
         before, session = self._session, self._sessions.get(loop)
         if session is None or session.traffic.inherited:
-            session = Session(self._seeds, self._password, before.router.unconnected_copy(), self._tls)
+            session = Session(self._seeds, self._handshake, before.router.unconnected_copy())
             session.closed = before.closed
             if not session.closed:
                 session.wake_housekeeping()

@@ -24,6 +24,8 @@ from os import getpid
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, NoReturn
 
+from msgspec.structs import replace
+
 from quorate.base.errors import CallerError, Overloaded, QuorateError, Unavailable
 from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, REQUEST_TIMEOUT_DEFAULT_MS, TLS_PATIENCE_MS
 from quorate.client.calls.exclusive import ExclusiveSockets
@@ -48,9 +50,7 @@ if TYPE_CHECKING:
 class Session:
     """A client's state in one process: connections, the ring, and the housekeeping thread. Safe for threads."""
 
-    def __init__(
-        self, seeds: Sequence[str], password: str | None, router: Router[SocketNode], tls: SSLContext | None = None
-    ) -> None:
+    def __init__(self, seeds: Sequence[str], handshake: Handshake, router: Router[SocketNode]) -> None:
         self.process = getpid()
         """The id of the process that created this session."""
         self.router = router
@@ -59,15 +59,14 @@ class Session:
         self.exclusive = ExclusiveSockets(self.budget, SyncCalls.sleep)
         self.closed = False
         self._seeds = seeds
-        self._password = password
-        self._tls = tls
+        self._handshake = handshake
         self._schedule = HousekeepingSchedule(now_ms())
         self._housekeeping_wake_up: SimpleQueue[None] = queue.SimpleQueue()
         self._housekeeper: threading.Thread | None = None
 
     def handshake(self) -> Handshake:
         """Return the handshake for a new connection. It includes the cluster's id as soon as the ring is known."""
-        return Handshake(self._password, self.router.cluster_id, self._tls)
+        return replace(self._handshake, cluster_id=self.router.cluster_id)
 
     def wake_housekeeping(self) -> None:
         if self._housekeeping_wake_up.empty():
@@ -243,15 +242,15 @@ class SyncCalls:
         tls: SSLContext | None = None,
         region: str | None = None,
         direct: bool = False,
+        client_name: str | None = None,
     ) -> None:
         self._given_timeout_ms = timeout_ms
         self.timeout_ms = timeout_ms or float(REQUEST_TIMEOUT_DEFAULT_MS)
         self.indexed_fields: dict[bytes, tuple[float, list[str]]] = {}
         self.index_checks = IndexChecks()
         self._seeds = seeds
-        self._password = password
-        self._tls = tls
-        self._session = Session(seeds, password, Router(SocketNode, region, seeds if direct else ()), tls)
+        self._handshake = Handshake(password, None, tls, client_name)
+        self._session = Session(seeds, self._handshake, Router(SocketNode, region, seeds if direct else ()))
 
     def __str__(self) -> str:
         return ",".join(self._seeds)
@@ -278,7 +277,8 @@ class SyncCalls:
 
     def with_own_connections(self) -> SyncCalls:
         """Return a copy with its own connections and latency estimates, for long polls."""
-        other = SyncCalls(self._seeds, self._password, self._given_timeout_ms, self._tls)
+        own = self._handshake
+        other = SyncCalls(self._seeds, own.password, self._given_timeout_ms, own.tls, client_name=own.client_name)
         other._session.router = self._session.router.unconnected_copy()
         return other
 
@@ -402,7 +402,7 @@ class SyncCalls:
         if session.process != getpid():
             inherited = session
             commands.renew_operation_ids()
-            session = Session(self._seeds, self._password, inherited.router.unconnected_copy(), self._tls)
+            session = Session(self._seeds, self._handshake, inherited.router.unconnected_copy())
             session.closed = inherited.closed
             if not session.closed:
                 session.wake_housekeeping()

@@ -7,7 +7,7 @@ The check also sends the client's clock, which the node uses to refuse late writ
 the check after a delay would misjudge that clock, so the client repeats the check after a slow reply.
 
 Invariants:
-- Both commands are sent in one write, so the handshake normally costs one round trip.
+- All commands are sent in one write, so the handshake normally costs one round trip.
 - If the handshake fails, the caller's command has not been sent, and the failure reports that.
 - A node that does not report its cluster id is refused, like a node of another cluster.
 - Nodes check passwords slowly, and count wrong ones. So a PING first confirms that the node responds. The first login
@@ -45,6 +45,7 @@ class Handshake(msgspec.Struct, frozen=True):
     """The expected cluster id, or None before the first ring is known, when any cluster is accepted."""
     tls: SSLContext | None = None
     """The TLS context, or None for an unencrypted connection."""
+    client_name: str | None = None
 
     @property
     def first_login(self) -> bool:
@@ -60,9 +61,12 @@ class Handshake(msgspec.Struct, frozen=True):
 
     def commands(self) -> list[Command]:
         """The commands to send, in this order and without waiting in between."""
-        if self.password is None:
-            return [cluster_command()]
-        return [read_command("AUTH", *map(str.encode, login_arguments(self.password))), cluster_command()]
+        commands: list[Command] = []
+        if self.password is not None:
+            commands.append(read_command("AUTH", *map(str.encode, login_arguments(self.password))))
+        if self.client_name:
+            commands.append(read_command("CLIENT", b"SETNAME", self.client_name.encode()))
+        return [*commands, cluster_command()]
 
     def check_replies(self, replies: Sequence[Reply]) -> AttemptFailure | None:
         """Check the `replies` to `commands`. Return None if the connection is usable, or else the failure.
