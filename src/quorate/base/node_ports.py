@@ -7,6 +7,7 @@ from quorate.base.limits import CLOCK_JUMP_MS_MIN, CLOCK_TOLERANCE_MS
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Clock, Engine, Rng, Scheduler, Transport
 from quorate.base.tasks import Tasks
+from quorate.base.wait_log import WaitLog
 
 
 class SteadyClock:
@@ -114,6 +115,7 @@ class Ports:
         self.scheduler: Final = scheduler
         self.rng: Final = rng
         self.tasks: Final = Tasks(clock, scheduler)
+        self.waits: Final = WaitLog(clock, number)
         self.options = options
         """Replaced as a whole when an operator changes a limit."""
         self.counters: Final[dict[str, int]] = {}

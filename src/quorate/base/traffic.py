@@ -91,6 +91,11 @@ class TrafficSampler:
         self._period_samples = 0
         self._period_requests = 0
 
+    @property
+    def began_ms(self) -> float:
+        """The beginning of the time that `hottest` covers."""
+        return self._past_periods[0][0] if self._past_periods else self._period_began_ms
+
     def hottest(self, now_ms: float) -> list[tuple[bytes, bytes, float, float]]:
         """The most used keys of the recent periods, hottest first, as (bucket, key, reads per s, writes per s)."""
         totals: dict[tuple[bytes, bytes], KeyUse] = {}
@@ -102,8 +107,7 @@ class TrafficSampler:
                 total.reads += use.reads
                 total.writes += use.writes
                 total.samples += use.samples
-        begun_ms = self._past_periods[0][0] if self._past_periods else self._period_began_ms
-        seconds = max(1.0, (now_ms - begun_ms) / 1000)
+        seconds = max(1.0, (now_ms - self.began_ms) / 1000)
         order: list[tuple[int, tuple[bytes, bytes]]] = []
         for name, use in totals.items():
             if use.samples >= min(HOT_KEY_SAMPLES_MIN, use.reads + use.writes):

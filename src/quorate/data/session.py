@@ -26,6 +26,7 @@ from quorate.base.limits import (
     REQUEST_TIMEOUT_DEFAULT_MS,
     REQUEST_TIMEOUT_MAX_MS,
 )
+from quorate.base.time_parts import Part
 from quorate.data import events
 from quorate.data.database import Database
 from quorate.data.failures import BECAME_CONFLICTS_NONE, Abandoned
@@ -227,6 +228,8 @@ class Session:
 
     async def _get(self, key: Key, r: int, by_name: bool) -> GetResult:
         require(self.account, Need.READ, key[0])
+        if (used_keys := self.settings.used_keys) is not None:
+            used_keys[key] = None
         r = r or self.settings.options.r
         avoids_lease = not (r or self.settings.may_use_lease)
         if avoids_lease:
@@ -278,7 +281,7 @@ class Session:
 
     async def fetch_and_hold(self, request: FetchAndHold) -> GetResult:
         require(self.account, Need.WRITE, request.bucket)
-        request = self._with_options(request)
+        request = self._prepare_write(request)
         send = partial(send_write, self.database.store.put, self._gave_up_before_writing())
         answer: PutResult | Failure = await steps.Wait(partial(send, request))
         found = raise_if_failure(await self.retry(send, request, answer) if type(answer) is Failure else answer).before
@@ -292,7 +295,7 @@ class Session:
             _require_support(self.database.store, request)
             for _ in () if self.workspace is None or self.in_script else self.workspace.preparing(request):
                 await self.pause()
-        request = self._with_options(request)
+        request = self._prepare_write(request)
         announces = self.settings.announces
         if self.workspace is None and (publication := _publication_for(self, request)):
             request = replace(request, publication=publication)
@@ -332,8 +335,10 @@ class Session:
         """A command that is partly done, such as an MSET that has written a key, finishes without its client."""
         return never_gives_up if self.has_written else self.gave_up
 
-    def _with_options[W: WriteEnvelope](self, request: W) -> W:
+    def _prepare_write[W: WriteEnvelope](self, request: W) -> W:
         settings = self.settings
+        if settings.used_keys is not None:
+            settings.used_keys[request.bucket, request.key] = None
         options = settings.options
         if options is not DEFAULTS:
             request = replace(request, w=options.w, strict=options.strict, timeout_ms=self.left_ms())
@@ -447,9 +452,15 @@ class Session:
             else:
                 scheduler.call_soon(lambda: resume(None))
 
+        began_ms = self.database.clock.monotonic_ms()
         await steps.Wait(start)
+        self.note_span(Part.QUEUE if delay_ms else Part.WORK, began_ms)
         if not delay_ms:
             stop_if_abandoned(self)
+
+    def note_span(self, part: Part, began_ms: float) -> None:
+        """Note what the command has done since `began_ms`, in case it turns out to be slow."""
+        self.settings.presence.own_spans.note(part, began_ms, self.database.clock.monotonic_ms())
 
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""

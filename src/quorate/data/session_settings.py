@@ -41,6 +41,8 @@ class Settings(Struct, frozen=True, kw_only=True):
     """Returns True once the running script has used up its time."""
     announces: bool = True
     """False if the session publishes no keyspace events, because other sessions have recorded its writes."""
+    used_keys: dict[tuple[bytes, bytes], None] | None = None
+    """Collects the keys that the command reads and writes, if it is sampled (`interface.reports.key_clients`)."""
 
     # Reads.
     local_reader: Reader | None = None

@@ -20,6 +20,8 @@ STALL_TICKS: Final = 15
 """If the timer fires more than this many ticks late, the node counts as having stalled."""
 AGED_TICKS: Final = 2
 """`RequestTable.aged_operations` yields the operations that have been open for this many ticks. Most finish sooner."""
+LATE_TICKS_MAX: Final = 256
+"""How many late ticks are remembered."""
 BLOCK_MASK: Final = 127
 """A mask for the low bits in which the request ids of one `IdBlock` differ."""
 
@@ -81,6 +83,8 @@ class RequestTable:
         self._next_tick_ms = 0.0
         self._recent_ids: deque[int] = deque(maxlen=AGED_TICKS)
         """The highest request id at each of the last few ticks, oldest first."""
+        self._late_ticks: deque[tuple[float, float]] = deque(maxlen=LATE_TICKS_MAX)
+        """When each late tick was due, and when it came. Newest first."""
 
     def open(self, operation: Operation, remind_ms: float) -> int:
         """Add `operation`, and return its request id. Its `on_time` is called after `remind_ms`."""
@@ -161,6 +165,18 @@ class RequestTable:
                 return
             yield operation
 
+    def stalled_ms(self, from_ms: float, to_ms: float) -> float:
+        """Return for how long the event loop has kept the timer waiting between two recent times."""
+        stalled_ms = 0.0
+        if self._is_timer_running and self._clock.monotonic_ms() - self._next_tick_ms > TICK_MS / 2:
+            stalled_ms = max(0.0, to_ms - max(from_ms, self._next_tick_ms))
+        for due_ms, came_ms in self._late_ticks:
+            if came_ms <= from_ms:
+                break
+            if due_ms < self._next_tick_ms:  # Otherwise this tick is still running, and has been counted above.
+                stalled_ms += max(0.0, min(to_ms, came_ms) - max(from_ms, due_ms))
+        return stalled_ms
+
     def _schedule_tick(self, now_ms: float) -> None:
         self._next_tick_ms = now_ms + TICK_MS
         self._scheduler.call_later(TICK_MS, self._run_due_timers)
@@ -168,6 +184,8 @@ class RequestTable:
     def _run_due_timers(self) -> None:
         now_ms = self._clock.monotonic_ms()
         now = int((now_ms - self._started_ms) / TICK_MS)
+        if now_ms - self._next_tick_ms > TICK_MS / 2:
+            self._late_ticks.appendleft((self._next_tick_ms, now_ms))
         if now - self._current_tick > STALL_TICKS:
             self._on_stall(now_ms)
         failure: Exception | None = None

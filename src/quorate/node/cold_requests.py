@@ -21,6 +21,7 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, is_storage_key, storage_key
 from quorate.base.ports import Row, Space
+from quorate.base.time_parts import Part
 from quorate.dynamo.quorum.batch_messages import PeerReadBatch, PeerReadBatchReply, PeerWriteBatch, PeerWriteBatchReply
 from quorate.dynamo.quorum.batch_replica import BatchReplica
 from quorate.dynamo.quorum.messages import (
@@ -109,6 +110,7 @@ class ColdRequests(Component):
 
         def resume(may_run: bool) -> None:
             waited_ms = int(self._ports.clock.monotonic_ms() - came_ms)
+            self._ports.waits.note(Part.DISK, came_ms)
             if may_run and not 0 < request.timeout_ms <= waited_ms:
                 self._resumed_request = _deduct_wait(request, waited_ms)
                 serve(self._resumed_request, reply)

@@ -10,6 +10,8 @@ from typing import Final
 
 from quorate.base.errors import StorageError
 from quorate.base.node_ports import Ports
+from quorate.base.time_parts import Part
+from quorate.base.wait_log import SHORTEST_MS
 
 TICK_MS: Final = 20.0
 SLOW_SYNC_MS: Final = 4 * TICK_MS
@@ -63,6 +65,8 @@ class SyncTimer:
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         """Like `Engine.sync`."""
+        clock = self._ports.clock
+        asked_ms = clock.monotonic_ms()
 
         def synced(error: StorageError | None) -> None:
             began_ms = self._unfinished.popleft()
@@ -73,6 +77,8 @@ class SyncTimer:
                 self._overlapping = len(self._unfinished)
             if self.patience_ms:
                 self._update_patience()
+            if clock.monotonic_ms() - asked_ms >= SHORTEST_MS:
+                self._ports.waits.note(Part.DISK, asked_ms)
             done(error)
 
         self._unfinished.append(self._counted_ms)

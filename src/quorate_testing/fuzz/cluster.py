@@ -89,7 +89,7 @@ class FuzzCluster:
                 newborn=False,
                 new_cluster=machine.start_count == 1,
             )
-            ActivityReports(node.router, CommandLog(), lambda _: NodeHistory([], [], None))
+            ActivityReports(node.router, CommandLog(), lambda _: NodeHistory([], [], None), node.admin.bucket_sizes)
             CommandRelay(node.router, lambda _, reply: reply(b""))
             transport.attach(node)
             node.start(lambda: None)

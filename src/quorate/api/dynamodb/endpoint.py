@@ -39,6 +39,7 @@ from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.data.failures import Failed
+from quorate.data.keys import Key
 from quorate.data.rights import Need
 from quorate.data.session import Operation
 from quorate.data.tables.catalog import Catalog
@@ -139,8 +140,8 @@ class Endpoint:
         def send(reply: Reply, is_refused: bool = False) -> None:
             if not is_refused:
                 self._write_audit_log(connection, caller, target, reply)
-            if server.command_log.is_slow(duration_ms := server.clock.monotonic_ms() - began_ms):
-                server.log_slow("POST", target, connection.address, duration_ms)
+            if server.command_log.is_slow(server.clock.monotonic_ms() - began_ms):
+                server.log_slow(connection, headers, began_ms, "POST", target)
             status, encoded = self._encode_and_reserve(connection, target, reply)
             fields = (
                 f"Content-Type: {_CONTENT_TYPE}\r\nx-amzn-RequestId: {request_id}\r\n"
@@ -204,7 +205,8 @@ class Endpoint:
 
         def run(attempt: Attempt | None) -> Operation[Reply]:
             call = Call(session, self._catalog, signature.region, headers.get("Host", ""), attempt, on_table)
-            return _run_catching_bugs(call, reservation, headers["X-Amz-Target"], body, request_id)
+            operation = _run_catching_bugs(call, reservation, headers["X-Amz-Target"], body, request_id)
+            return self._run_sampled(connection, headers, session, weight, operation) if weight else operation
 
         start = partial(self._retries.run_once, login.account.name, headers, body, run)
         requests = count_requests(headers["X-Amz-Target"], len(body))
@@ -212,6 +214,20 @@ class Endpoint:
             return start()
         on_refused = partial(self._retries.note_refusal, login.account.name, headers)
         return _run_in_turn(connection, session, requests, start, on_refused)
+
+    async def _run_sampled(
+        self,
+        connection: HttpConnection,
+        headers: MultiMapping[str],
+        session: ClientSession,
+        weight: int,
+        operation: Operation[Reply],
+    ) -> Reply:
+        used_keys: dict[Key, None] = {}
+        session.adjust(used_keys=used_keys)
+        reply = await operation
+        self._server.note_key_client(connection, headers, session.account.name, used_keys, weight)
+        return reply
 
     def _encode_and_reserve(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
         """Encode a reply, release the request's memory, and reserve memory for the reply.

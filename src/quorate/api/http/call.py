@@ -70,6 +70,8 @@ class Call:
         """True if the response must have `ALONE_HEADER`."""
         self.needs_turn = False
         """True while a request that uses data has yet to `take_turn`."""
+        self.used_keys: dict[Key, None] | None = None
+        """Collects the keys of a sampled request."""
 
     @property
     def aiohttp_request(self) -> web.BaseRequest:
@@ -145,6 +147,8 @@ class Call:
         session = Session(self.server.database, self.account, self._session_options())
         if self.options.get("local"):
             session.adjust(local_reader=self.store.local_reader)
+        if self.used_keys is not None:
+            session.adjust(used_keys=self.used_keys)
         session.serve(self.connection.presence, self.request.method in ("GET", "HEAD"))
         outcome = outcome_of(session, operation(session))
         result: Result | Failure

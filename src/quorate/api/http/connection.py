@@ -19,7 +19,7 @@ import asyncio
 import logging
 import random
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import Any, Protocol, cast
@@ -32,6 +32,7 @@ from quorate.api.audit import Audit
 from quorate.api.certificate_users import CertifiedName
 from quorate.api.client_presence import ClientPresence, LoopLag
 from quorate.api.http import direct
+from quorate.api.http.client_names import client_name_of
 from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
 from quorate.api.http.response_records import UnusedRecords
@@ -50,12 +51,15 @@ from quorate.api.sockets import (
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.admission.fair_queue import FairQueue
+from quorate.base.keyspace import canonical_name
 from quorate.base.ports import Clock, Scheduler
 from quorate.data.database import Database
+from quorate.data.keys import Key
 from quorate.interface.host import Host
 from quorate.interface.local_control import LocalControl
 from quorate.interface.reports.activity import Activity
 from quorate.interface.reports.command_log import CommandLog
+from quorate.interface.reports.key_clients import Sender
 from quorate.interface.reports.usage import UsageTotals
 from quorate.interface.reports.user_counts import UserCounts
 from quorate.interface.store import Store
@@ -572,9 +576,23 @@ class ServerState:
             connection.login = login
             self.logins.log_login(login, connection.address)
 
-    def log_slow(self, method: str, target: str, address: str, duration_ms: float) -> None:
-        arguments, log = [part.encode(errors="backslashreplace") for part in ("HTTP", method, target)], self.command_log
-        log.add(log.usage("http", False), arguments, duration_ms, self.clock.wall_ms(), address, b"")
+    def log_slow(self, connection: HttpConnection, headers: MultiMapping[str], head_ms: float, *words: str) -> None:
+        """Add a request to the slow log, unless only its client was slow, in sending it or in reading the response."""
+        log = self.command_log
+        arrived_ms, began_ms, ended_ms = connection.turn.times_since(head_ms)
+        if log.is_slow(ended_ms - arrived_ms):
+            parts = self.store.pressure.divide_time(arrived_ms, began_ms, ended_ms, connection.presence.own_spans)
+            arguments = [word.encode(errors="backslashreplace") for word in ("HTTP", *words)]
+            name = client_name_of(headers)
+            log.add(log.usage("http", False), arguments, parts, self.clock.wall_ms(), connection.address, name)
+
+    def note_key_client(
+        self, connection: HttpConnection, headers: MultiMapping[str], user: str, keys: Iterable[Key], weight: int
+    ) -> None:
+        """Note the keys of a sampled request, which stands for `weight` requests."""
+        sender = Sender(client_name_of(headers).decode(), connection.address, user)
+        names = [canonical_name(*key) for key in keys]
+        self.command_log.key_clients.add(self.clock.monotonic_ms(), sender, weight, names)
 
     def next_request_id(self) -> str:
         """A new request id: a random 32-bit prefix for this process, and a counter."""

@@ -84,8 +84,8 @@ class Dispatcher:
             response = problem_response(bug, request_id)
         if isinstance(response, ShortResponse) or not response.prepared:
             response.headers["Quorate-Request-Id"] = request_id
-        if self._server.command_log.is_slow(duration_ms := clock.monotonic_ms() - started_ms):
-            self._log_slow(connection, request, duration_ms)
+        if self._server.command_log.is_slow(clock.monotonic_ms() - started_ms):
+            self._log_slow(connection, request, started_ms)
         return response
 
     async def _run_any_request(self, connection: HttpConnection, request: web.BaseRequest, request_id: str) -> Response:
@@ -122,6 +122,9 @@ class Dispatcher:
         call = self._validate(connection, request, request_id, login, route, segments, query)
         need = call.need
         call.needs_turn = uses_data = need is Need.READ or need is Need.WRITE
+        weight = connection.user_counts.count_command() if uses_data else 0
+        if weight:
+            call.used_keys = {}
         try:
             if uses_data and call.has_arrived():  # Otherwise `read_body` waits for the turn.
                 await call.take_turn()
@@ -138,7 +141,7 @@ class Dispatcher:
             return response
         finally:
             if uses_data:
-                _count_request(call)
+                _count_request(call, weight)
                 connection.turn.end()
             connection.release()
 
@@ -215,11 +218,11 @@ class Dispatcher:
             action = f"{route.method} {call.request.raw_path} {wanted}".rstrip()
             self._server.logins.audit.action(call.account.name, call.connection.address, action, result)
 
-    def _log_slow(self, connection: HttpConnection, request: Request, duration_ms: float) -> None:
+    def _log_slow(self, connection: HttpConnection, request: Request, started_ms: float) -> None:
         """Add a slow request to the slow log, without its body, if it is one that reads or writes keys."""
         target = request.headers.get("X-Amz-Target") or request.raw_path
         if _LOGGED_IF_SLOW.match(f"{request.method} {target}") or "X-Amz-Target" in request.headers:
-            self._server.log_slow(request.method, target, connection.address, duration_ms)
+            self._server.log_slow(connection, request.headers, started_ms, request.method, target)
 
     def _choose_request_id(self, request: Request) -> str:
         """Return the request's id. A valid `X-Request-Id` is reused, so that the client's logs match the node's."""
@@ -251,11 +254,14 @@ def _without_link_source(request: Request) -> MultiMapping[str]:
     return headers
 
 
-def _count_request(call: Call) -> None:
+def _count_request(call: Call, weight: int) -> None:
+    """`weight` is 0 unless the request is sampled."""
     counts, size_bytes = call.connection.user_counts, call.received_bytes()
     counts.received_bytes += size_bytes
-    if (weight := counts.count_command()) and "bucket" in call.path:
+    if weight and "bucket" in call.path:
         counts.add_sample(weight, size_bytes, call.path["bucket"], call.need is Need.WRITE)
+    if call.used_keys:
+        call.server.note_key_client(call.connection, call.request.headers, call.account.name, call.used_keys, weight)
 
 
 def _check_head_size(request: web.BaseRequest) -> None:

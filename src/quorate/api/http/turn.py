@@ -34,6 +34,8 @@ class Turn:
         self._is_running = False
         self.waited_ms = 0.0
         """How long the current request has waited."""
+        self._asked_ms = 0.0
+        self._ended_ms = 0.0
 
     def log_in(self, user: str, address: str, counts: UserCounts) -> None:
         self._seat.address = address
@@ -44,6 +46,7 @@ class Turn:
     def try_begin(self, weight: int) -> bool:
         """Begin the turn of a request that counts as `weight` requests, or return False if it must `wait`."""
         self.waited_ms = 0.0
+        self._asked_ms = self._clock.monotonic_ms()
         if self._presence.has_given_up and (self._queue.is_peak or not self._presence.is_served):
             return False
         seat = self._seat
@@ -67,9 +70,18 @@ class Turn:
     def end(self) -> None:
         if self._is_running:
             self._is_running = False
+            self._ended_ms = self._clock.monotonic_ms()
             self._queue.finish(self._seat)
             if not self._presence.is_served:
                 self._queue.leave(self._seat)
+
+    def times_since(self, head_ms: float) -> tuple[float, float, float]:
+        """Return when the request whose head came at `head_ms` had arrived whole, began, and had its response."""
+        now_ms = self._clock.monotonic_ms()
+        if self._asked_ms < head_ms:  # It was refused before its turn.
+            return now_ms, now_ms, now_ms
+        ended_ms = now_ms if self._is_running or self._ended_ms < self._asked_ms else self._ended_ms
+        return self._asked_ms, min(self._asked_ms + self.waited_ms, ended_ms), ended_ms
 
     def on_close(self) -> None:
         """Drop the waiting request, if any, of a client that has given up."""

@@ -17,6 +17,7 @@ from quorate.base.keyspace import is_bucket_name, split_name
 from quorate.base.members import Member
 from quorate.data.keys import Key
 from quorate.interface.own_writes import OwnWrites
+from quorate.interface.reports.key_clients import Sender
 from quorate.interface.reports.user_counts import UserCounts
 from quorate.metadata.users import NOTHING, Account
 
@@ -42,6 +43,7 @@ class ClientState:
         self.login: Login | None = None
         self.account = NOTHING  # The current rights of `login`.
         self.failed_logins = 0
+        self.command_count = 0
         self.resp3 = False
         self.database = 0  # The number chosen with SELECT.
         self.expects_replica = False  # True if a Sentinel has sent the client here to read (`peers.replica_roles`).
@@ -129,14 +131,16 @@ class ClientState:
         return [name.removeprefix(databases.PREFIXES[database]) for name in names] if database else names
 
     def sample_command(self, counts: UserCounts, weight: int, arguments: list[bytes]) -> None:
-        """Charge the bucket of a command's first key with `weight` such commands."""
+        """Charge the bucket of a command's first key with `weight` such commands, and note the client of its keys."""
         command = self.server.commands.find(arguments[0])
         if command is None or not command.arguments_min <= len(arguments) <= command.arguments_max:
             return
         if "pubsub" in command.flags or "admin" in command.flags:
             return
+        prefix = databases.PREFIXES[self.database] if self.database else b""
         try:
-            names = [self.canonical_name_of(name) for name in command.keys(arguments)[:1]]
+            given = command.keys(arguments)
+            names = [prefix + name for name in given[:1]]
             bucket, is_write = used_bucket(self.account, command, arguments, self.database, names)
         except CallerError:
             return
@@ -144,6 +148,8 @@ class ClientState:
             measured = arguments[:_MEASURED_ARGUMENTS_MAX]
             size_bytes = sum([len(one) for one in measured]) * len(arguments) // len(measured)
             counts.add_sample(weight, size_bytes, bucket, is_write)
+            sender = Sender(self.name.decode(), self.address, self.account.name)
+            self.server.command_log.key_clients.add(self.server.clock.monotonic_ms(), sender, weight, given, prefix)
 
     def denial(
         self, command: Command, arguments: list[bytes], account: Account | None = None, selected: int | None = None

@@ -257,9 +257,10 @@ def start(connection: RespConnection, command: Command, arguments: list[bytes], 
     pending = pipeline.pending[-1] if pipeline.pending else None
     if pending is not None and pending is not last and pending.usage is None and not is_replay:
         pending.usage = usage
+        pending.started_ms = started_ms
+        pending.arrived_ms = started_ms - pipeline.queued_ms
         if pending.body is None:
             pending.arguments = None if usage.waits else arguments
-            pending.started_ms = started_ms
         elif not usage.waits:
-            connection.measure(usage, arguments, started_ms, pending.body)
+            connection.measure(pending, usage, arguments, pending.body)
         usage.calls += 1

@@ -16,6 +16,7 @@ from quorate.api.resp.traffic.pipeline import PendingReply
 from quorate.base import steps
 from quorate.base.admission.pressure import retry_delay_ms
 from quorate.base.failure import Failure
+from quorate.base.time_parts import Part
 from quorate.data.session import Operation, Session, send_write
 from quorate.data.session_settings import DEFAULTS, Options
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
@@ -54,6 +55,10 @@ class FastPathSession(Session):
 
     def back_off(self, failure: Failure, began_ms: float, retried_ms: float | None) -> Operation[bool]:
         return back_off(self, self._pending, failure, began_ms, retried_ms)
+
+    def note_span(self, part: Part, began_ms: float) -> None:
+        presence = cast(RespConnection, self._pending.connection).presence
+        presence.own_spans.note(part, began_ms, self.database.clock.monotonic_ms())
 
 
 class PendingRead(PendingReply):

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from quorate.base.wait_log import OwnSpans
+
 
 class Presence:
     """A client that never leaves, such as a background task."""
@@ -11,6 +13,7 @@ class Presence:
         """False once the node has discarded the client's connection, and the commands that were queued there."""
         self.may_read = True
         """False once it is certain that no reply can reach the client."""
+        self.own_spans = OwnSpans()
 
     def gave_up(self) -> bool:
         """True if the client may have sent its unanswered writes again elsewhere, so that none of them may begin."""

@@ -1,10 +1,12 @@
-"""What a front end needs to know in order to make its clients wait."""
+"""What a front end needs to know in order to make its clients wait, and to explain their waits."""
 
 from collections.abc import Callable
 from typing import Final, Protocol
 
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_WAIT_MS_MAX
+from quorate.base.time_parts import TimeParts
+from quorate.base.wait_log import OwnSpans
 
 _RETRY_DELAY_DEFAULT_MS: Final = 50
 
@@ -43,6 +45,9 @@ class Pressure(Protocol):
 
     def is_transient(self, failure: Failure, duration_ms: float) -> bool:
         """True if an attempt that took `duration_ms` has done nothing, and failed only because of load or a stall."""
+
+    def divide_time(self, arrived_ms: float, began_ms: float, ended_ms: float, own: OwnSpans) -> TimeParts:
+        """Explain the duration of a command that has just ended, and has waited for its turn until `began_ms`."""
 
 
 def retry_delay_ms(pressure: Pressure, failure: Failure, waited_ms: float, attempt_ms: float) -> int:

@@ -7,16 +7,19 @@ import click
 
 from quorate.base.byte_sizes import format_size
 from quorate.base.plain_text import printable_line
+from quorate.base.time_parts import TimeParts
 from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import names_text, show_document, show_line, show_table, size_text
 from quorate.interface.calls.reports import ShowTop
-from quorate.interface.reports.activity import TOP_ENTRIES_MAX, NodeLoad, TopDocument
+from quorate.interface.reports.activity import TOP_ENTRIES_MAX, HotKey, NodeLoad, SlowEntry, TopDocument
 from quorate.interface.reports.usage import BucketUsage, UserUsage
 from quorate.metadata.workers import by_host
 
 COMMAND_CHARACTERS_MAX: Final = 100
+PART_SHOWN_MIN: Final = 0.02
+"""A smaller share of a command's duration is only in the JSON document."""
 BUSY_CORES: Final = 0.8
 """A worker that uses this much of its core is listed below its host."""
 
@@ -44,11 +47,17 @@ def top_command(limit: int, wait: int, all_workers: bool, cluster: Cluster, as_j
     The first table has each host's load. A worker can use one core, and `busiest` is the highest share that one of them
     uses. Workers that are nearly saturated, or whose requests fail, get their own lines.
 
-    Nearly full buckets come first. `top writer` is the user who has recently sent a bucket the most bytes. Buckets
-    without properties have one size together, as `:others`.
+    Nearly full buckets come first. `top writer` is the user who has recently sent a bucket the most bytes. The
+    sizes of buckets without properties are estimates. If there are very many, `:others` adds up the rest.
 
-    Hot keys are estimated from a sample of the last minute's requests. Slow commands are from the last hour. Nodes
-    search their disks for large keys in the background, and the search continues after this command has ended.
+    Hot keys and their clients are estimated from a sample of the last minute's requests. The port `*` stands for
+    several connections. Nodes search their disks for large keys in the background, and the search continues after this
+    command has ended.
+
+    Slow commands are from the last hour. Four parts add up to each duration, as seen by the client's node. `queue` is
+    the wait for that node, for earlier commands on the same keys, or for a retry. `disk` is the wait for its own disk,
+    and `hosts` that for other nodes, mostly the one in parentheses. `work` is the command's own computation. On a
+    busy node, short waits of concurrent commands can be mixed up.
     """
     ends_s = time.monotonic() + wait
     with cluster.link() as link:
@@ -63,33 +72,62 @@ def top_command(limit: int, wait: int, all_workers: bool, cluster: Cluster, as_j
         large_keys=document.large_keys[:limit],
         slow_commands=document.slow_commands[:limit],
     )
-    show_document(document, as_json, lambda found: _print_rankings(found, all_workers))
+    show_document(document, as_json, lambda found: _print_rankings(found, limit, all_workers))
 
 
-def _print_rankings(document: TopDocument, all_workers: bool) -> None:
+def _print_rankings(document: TopDocument, limit: int, all_workers: bool) -> None:
     hot = [
         (one.bucket, one.key, _rate_text(one.reads_per_s), _rate_text(one.writes_per_s)) for one in document.hot_keys
     ]
     large = [(one.bucket, one.key, one.type, size_text(one.size_bytes)) for one in document.large_keys]
-    slow = [
-        (
-            f"{one.duration_ms:,.1f} ms",
-            _format_time_of_day(one.unix_ms),
-            one.node,
-            one.client,
-            _shorten_command(one.command),
-        )
-        for one in document.slow_commands
-    ]
     _print_hosts(document.nodes, all_workers)
     _print_usage(document.buckets, document.users)
     _print_ranking("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
+    _print_key_clients(document.hot_keys, limit)
     _print_ranking("Large keys", ("bucket", "key", "type", "size"), large)
-    _print_ranking("Slow commands in the last hour", ("duration", "at (UTC)", "node", "client", "command"), slow)
+    _print_slow_commands(document.slow_commands)
     if document.searched < 1:
         show_line(f"The search for large keys has covered {document.searched:.0%} of the data. Ask again later.")
     if document.missing:
         show_line(f"These nodes did not answer, and are not included: {names_text(document.missing)}.", "! ")
+
+
+def _print_key_clients(hot_keys: list[HotKey], limit: int) -> None:
+    uses = sorted([(hot, one) for hot in hot_keys for one in hot.clients], key=lambda use: -use[1].requests_per_s)
+    rows = [
+        (hot.bucket, hot.key, one.name, one.address, one.user, _rate_text(one.requests_per_s))
+        for hot, one in uses[:limit]
+    ]
+    if rows:
+        _print_ranking(
+            "Busiest clients of hot keys", ("bucket", "key", "client", "address", "user", "requests/s"), rows
+        )
+
+
+def _print_slow_commands(entries: list[SlowEntry]) -> None:
+    columns = ("duration", "time spent (ms)", "at (UTC)", "node", "client", "command")
+    rows = [
+        (
+            f"{one.duration_ms:,.1f} ms",
+            "" if one.parts is None else _parts_text(one.parts, one.duration_ms),
+            _format_time_of_day(one.unix_ms),
+            one.node,
+            f"{one.client_name} {one.client}".lstrip(),
+            _shorten_command(one.command),
+        )
+        for one in entries
+    ]
+    _print_ranking("Slow commands in the last hour", columns, rows)
+
+
+def _parts_text(parts: TimeParts, duration_ms: float) -> str:
+    """The parts that matter, largest first: "hosts 269.4 (n3), work 19.6"."""
+    ranked = sorted(parts.in_microseconds().items(), key=lambda part: -part[1])
+    return ", ".join(
+        f"{name} {part_us / 1000:.1f}" + (f" ({parts.waited_for})" if name == "hosts" else "")
+        for name, part_us in ranked
+        if part_us / 1000 > PART_SHOWN_MIN * duration_ms
+    )
 
 
 def _print_hosts(nodes: list[NodeLoad], all_workers: bool) -> None:

@@ -23,7 +23,7 @@ import { followRing, setUpRing } from "./ring.js";
 import { drawStaleness } from "./staleness.js";
 import { setUpTables } from "./tables.js";
 import { drawJobs, drawTasks } from "./tasks.js";
-import { drawBucketUsage, recentUsage, withSizes } from "./usage.js";
+import { drawBucketUsage, recentUsage } from "./usage.js";
 import { drawUsers, setUpLogout } from "./users.js";
 import { followWalk, nodeCutByWalk, setUpWalk } from "./walk.js";
 
@@ -64,7 +64,7 @@ async function poll() {
   byId("cluster-line").textContent = `cluster ${cluster.cluster_id.slice(0, 8)} · through ${cluster.seen_by}`;
   byId("cluster-line").title = cluster.cluster_id;
   const { level } = drawHealth(cluster, transfers, settings.buckets, isLocal(), usage);
-  drawBucketUsage(byId("top-buckets"), withSizes(usage.slice(0, TOP_BUCKETS), route().view === "overview"));
+  drawBucketUsage(byId("top-buckets"), usage.slice(0, TOP_BUCKETS));
   const down = cluster.members.filter((member) => member.report.state !== "up").length;
   const { faults } = cluster.network;
   const state = faults.every(({ kind }) => kind === "stopped") ? "down" : "out of reach";

@@ -1,11 +1,10 @@
 // Who uses what: the sizes and traffic of buckets, and the traffic of users.
 
 import { get } from "./api.js";
-import { h, milliseconds, rate, size, sum, table } from "./dom.js";
-import { linkTo, same, shown } from "./names.js";
+import { h, milliseconds, rate, size, table } from "./dom.js";
+import { linkTo, shown } from "./names.js";
 
 const EVERY_MS = 3000;
-const ESTIMATE_EVERY_MS = 15000;
 const NEARLY_FULL = 0.8;
 const FINDINGS_MAX = 5;
 const MAXMEMORY = ":maxmemory";
@@ -16,9 +15,6 @@ const GROUPS = new Map([
 ]);
 let askedMs = -Infinity;
 let latest = [];
-let estimatedMs = -Infinity;
-let estimates = [];
-let hasAllEstimates = false;
 
 /** The buckets of /v1/cluster/usage, a few seconds old at most. */
 export async function recentUsage() {
@@ -27,39 +23,6 @@ export async function recentUsage() {
     askedMs = performance.now();
   }
   return latest;
-}
-
-/**
- * Nodes track the sizes only of buckets that have properties. This adds the estimates of the Buckets view for the others,
- * and takes them out of the row that sums those up. `mayAsk` allows a new estimate, which is costlier than a poll.
- */
-export function withSizes(buckets, mayAsk) {
-  const lacksSize = (one) => one.live_bytes === null && !GROUPS.has(one.bucket);
-  if (mayAsk && buckets.some(lacksSize) && performance.now() - estimatedMs >= ESTIMATE_EVERY_MS) {
-    estimatedMs = performance.now();
-    get("/v1/buckets?dead=true").then(
-      (page) => {
-        estimates = page.buckets;
-        hasAllEstimates = !page.cursor;
-      },
-      () => {}, // The next attempt may succeed.
-    );
-  }
-  const estimateOf = (one) => lacksSize(one) && estimates.find(({ bucket }) => same(bucket, one.bucket));
-  const shownApart = (field) => sum(buckets.map((one) => estimateOf(one)?.[field] ?? 0));
-  // Without other buckets, that row would show only what was written since the last estimate.
-  const areAllShown =
-    hasAllEstimates &&
-    buckets.some(estimateOf) &&
-    estimates.every(({ bucket }) => buckets.some((one) => same(one.bucket, bucket)));
-  const rows = areAllShown ? buckets.filter((one) => one.bucket !== OTHERS) : buckets;
-  return rows.map((one) => {
-    const estimate = estimateOf(one);
-    if (estimate) return { ...one, live_bytes: estimate.bytes ?? null, dead_bytes: estimate.dead_bytes ?? null };
-    if (one.bucket !== OTHERS || one.live_bytes === null) return one;
-    const rest = (total, field) => Math.max(0, total - shownApart(field));
-    return { ...one, live_bytes: rest(one.live_bytes, "bytes"), dead_bytes: rest(one.dead_bytes, "dead_bytes") };
-  });
 }
 
 /** An exact size in its largest whole unit, as `max_size` accepts it. */

@@ -36,6 +36,8 @@ class GatherOperation:
         self.awaited: list[int] = []
         """The members whose replies have not arrived yet."""
         self.reply_kinds: tuple[type, ...] = ()
+        self._asked_ms = peers.waits.clock.monotonic_ms()
+        self._last_awaited = 0
         self.id = peers.requests.open(self, timeout_ms)
 
     def send(self, questions: Mapping[int, PeerMessage]) -> None:
@@ -74,8 +76,12 @@ class GatherOperation:
         self._finish_if_complete()
 
     def _finish_if_complete(self) -> None:
-        if not self.awaited and self.id in self._peers.requests.pending:
+        if self.awaited:
+            self._last_awaited = self.awaited[-1]
+        elif self.id in self._peers.requests.pending:
             self._peers.requests.close(self.id)
+            if self._last_awaited != self._peers.own_number:
+                self._peers.waits.note_member(self._last_awaited, self._asked_ms)
             self.done(self.answers)
 
 

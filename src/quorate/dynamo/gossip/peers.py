@@ -40,6 +40,7 @@ class Peers:
         self._read_only_mode = read_only_mode
         self._view = view
         self.own_number = ports.number
+        self.waits = ports.waits
         self.detector = FailureDetector()
         self.disconnected: dict[int, float] = dict.fromkeys(view.other_numbers, ports.clock.monotonic_ms())
         """Maps each member without a usable connection to the monotonic time at which the connection was lost."""

@@ -80,6 +80,8 @@ class PeerBatch(IdBlock):
         """The number of requests that this batch adds to the metrics. A put joins several batches, but counts only in
         the first."""
         self.outcomes = RequestOutcomes(parts, read, 0)
+        self.outcomes.waited_for = member
+        self.needs_sync = False
         self.id = 0
         self._timer_slot: list[int] = []
         """The ids of the operations whose timers fire together with this batch's (`RequestTable.slot`). A request that
@@ -177,6 +179,7 @@ class PeerBatch(IdBlock):
         for request in requests:
             request.is_waiting = False
             weight += request.weight
+        parts.ports.waits.note_member(self.member, self.outcomes.started_ms, self.needs_sync)
         if weight:
             now_ms = clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms

@@ -208,6 +208,7 @@ class GetOperation:
     def _on_own_sync(self, digest: int, body: bytes, durable: bool) -> None:
         own = self.parts.ports.number
         if self.id in self.parts.peers.requests.pending:
+            self.outcomes.waited_for = own
             self._after_answer(own, self._count_own_answer(own, digest, body) if durable else self.tally.on_failed(own))
 
     def _count_own_answer(self, own: int, digest: int, body: bytes) -> int:
@@ -331,6 +332,7 @@ class GetOperation:
         other = self.tally.unasked[0]
         if other not in silent and other not in self.tally.incomplete and (load.hedges.take() or load.retries.take()):
             self.parts.ports.count("reads_around_silence")
+            self.outcomes.waited_for = member
             self._send_read(self.tally.take_unasked(), True)
 
     def on_time(self) -> None:
@@ -530,6 +532,7 @@ class GetOperation:
 
     def _release_and_record_latency(self) -> None:
         self._release_load()
+        self.parts.ports.waits.note_member(self.outcomes.waited_for, self.outcomes.started_ms)
         if self.outcomes.weight:
             load = self.parts.load
             now_ms = self.parts.ports.clock.monotonic_ms()

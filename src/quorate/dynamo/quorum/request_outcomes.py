@@ -19,6 +19,7 @@ class RequestOutcomes:
         "_parts",
         "_reported_timeouts",
         "started_ms",
+        "waited_for",
         "weight",
     )
 
@@ -29,6 +30,9 @@ class RequestOutcomes:
         self.weight = parts.load.observation_weight(read) if weight < 0 else weight
         """How many requests this one represents in the sample, or 0 if it is not timed."""
         self.started_ms = parts.ports.clock.monotonic_ms()
+        self.waited_for = 0
+        """The member that has held up the operation so far, but never one that was asked in another's place. It is this
+        node if the local disk has (`base.wait_log`)."""
         self._asked_ms_by_late_member: dict[int, float] | None = None
         self._reported_timeouts: list[int] | None = None
 
@@ -38,6 +42,7 @@ class RequestOutcomes:
         self.weight -= weight
         own = RequestOutcomes(self._parts, self._is_read, weight)
         own.started_ms = self.started_ms
+        own.waited_for = self.waited_for
         return own
 
     def note_asked_late(self, member: int) -> None:
@@ -48,6 +53,9 @@ class RequestOutcomes:
 
     def on_answer(self, member: int) -> None:
         parts = self._parts
+        late = self._asked_ms_by_late_member
+        if late is None or member not in late or not self.waited_for:
+            self.waited_for = member
         if self.weight or member in parts.peers.detector.suspects:
             now_ms = parts.ports.clock.monotonic_ms()
             waited_ms = now_ms - self.asked_ms(member)
@@ -57,6 +65,8 @@ class RequestOutcomes:
         """Report each overdue member of `awaited` to the failure detector, once. Distant members get more time."""
         parts = self._parts
         distant = parts.peers.detector.distant
+        if awaited:
+            self.waited_for = awaited[0]
         for member in awaited:
             waited_ms = now_ms - self.asked_ms(member)
             due_ms = parts.ports.options.retry_ms + distant.get(member, 0.0)

@@ -10,6 +10,8 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.members import Member
+from quorate.base.time_parts import TimeParts
+from quorate.interface.reports.key_clients import KeyClient, rank_clients
 from quorate.interface.reports.reply import Admin
 from quorate.interface.reports.usage import BucketUsage, UsageTotals, UserUsage
 
@@ -29,6 +31,8 @@ class HotKey(msgspec.Struct, frozen=True):
     key_base64: bytes
     reads_per_s: float
     writes_per_s: float
+    clients: list[KeyClient] = []
+    """The busiest first."""
 
 
 class LargeKey(msgspec.Struct, frozen=True):
@@ -49,6 +53,10 @@ class SlowEntry(msgspec.Struct, frozen=True):
     duration_ms: float
     command: list[str]
     client: str
+    """The client's address."""
+    client_name: str = ""
+    parts: TimeParts | None = None
+    """They add up to `duration_ms`. Null if the node runs 0.17."""
 
 
 class NodeLoad(msgspec.Struct, frozen=True):
@@ -155,19 +163,26 @@ def mean_load(member: Member, points: list[Point]) -> NodeLoad:
     )
 
 
+def _add_up(uses: list[HotKey]) -> HotKey:
+    return replace(
+        uses[0],
+        reads_per_s=round(sum(one.reads_per_s for one in uses), 2),
+        writes_per_s=round(sum(one.writes_per_s for one in uses), 2),
+        clients=rank_clients([client for one in uses for client in one.clients]),
+    )
+
+
 def merge_top_documents(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocument:
     """Combine the documents of all nodes. Rates are added, because each request is sampled by only one node."""
-    hot: dict[tuple[str, bytes], HotKey] = {}
+    hot: dict[tuple[str, bytes], list[HotKey]] = {}
     large: dict[tuple[str, bytes], LargeKey] = {}
     for part in parts.values():
         for one in part.hot_keys:
-            before = hot.get((one.bucket, one.key_base64)) or replace(one, reads_per_s=0, writes_per_s=0)
-            reads, writes = before.reads_per_s + one.reads_per_s, before.writes_per_s + one.writes_per_s
-            hot[one.bucket, one.key_base64] = replace(one, reads_per_s=round(reads, 2), writes_per_s=round(writes, 2))
+            hot.setdefault((one.bucket, one.key_base64), []).append(one)
         large |= {(one.bucket, one.key_base64): one for one in part.large_keys}
     slow = [one for part in parts.values() for one in part.slow_commands]
     return TopDocument(
-        sorted(hot.values(), key=lambda one: -one.reads_per_s - one.writes_per_s)[:TOP_ENTRIES_MAX],
+        sorted(map(_add_up, hot.values()), key=lambda one: -one.reads_per_s - one.writes_per_s)[:TOP_ENTRIES_MAX],
         sorted(large.values(), key=lambda one: -one.size_bytes)[:TOP_ENTRIES_MAX],
         sorted(slow, key=lambda one: -one.duration_ms)[:TOP_ENTRIES_MAX],
         min([part.searched for part in parts.values()], default=0.0),

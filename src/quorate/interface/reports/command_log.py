@@ -1,11 +1,14 @@
 """Counts and times a node's commands, and keeps the slow ones: `INFO commandstats` and `SLOWLOG`.
 
-A duration runs from the start of a command to its reply, so it includes the wait for other replicas.
+A duration runs from the start of a command to its reply, so it includes the wait for other replicas. In the slow log it
+also includes the wait for a busy node, but no wait that the client has asked for.
 """
 
 from collections import deque
 from typing import Final
 
+from quorate.base.time_parts import TimeParts
+from quorate.interface.reports.key_clients import ClientSamples
 from quorate.interface.reports.user_counts import UserCounts
 
 SLOW_THRESHOLD_US_DEFAULT: Final = 10_000
@@ -46,11 +49,12 @@ class SlowCommand:
     """One entry of the slow log."""
 
     def __init__(
-        self, number: int, unix_ms: int, duration_us: int, arguments: list[bytes], address: str, client: bytes
+        self, number: int, unix_ms: int, parts: TimeParts, arguments: list[bytes], address: str, client: bytes
     ) -> None:
         self.number = number
         self.unix_ms = unix_ms
-        self.duration_us = duration_us
+        self.parts = parts
+        self.duration_us = round(1000 * (parts.queue_ms + parts.disk_ms + parts.hosts_ms + parts.work_ms))
         self.arguments = arguments
         self.address = address
         self.client = client
@@ -74,6 +78,7 @@ class CommandLog:
     def __init__(self) -> None:
         self.usages: dict[str, Usage] = {}
         self.users: dict[str, UserCounts] = {}
+        self.key_clients = ClientSamples()
         self.slow_ms = SLOW_THRESHOLD_US_DEFAULT / 1000
         """Commands that take at least this long are logged. A negative value logs none."""
         self.entries_max = SLOW_LOG_LENGTH_DEFAULT
@@ -99,17 +104,18 @@ class CommandLog:
     def is_slow(self, duration_ms: float) -> bool:
         return duration_ms >= self.slow_ms and self.slow_ms >= 0.0
 
+    def takes(self, usage: Usage, duration_ms: float, unix_ms: int) -> bool:
+        """True if a command belongs in the slow log."""
+        is_repeat = usage.direct and 0 <= unix_ms - usage.last_logged_ms < DIRECT_INTERVAL_MS
+        return self.is_slow(duration_ms) and not (self.slow_ms > 0.0 and (usage.operates or is_repeat))
+
     def add(
-        self, usage: Usage, arguments: list[bytes], duration_ms: float, unix_ms: int, address: str, client: bytes
+        self, usage: Usage, arguments: list[bytes], parts: TimeParts, unix_ms: int, address: str, client: bytes
     ) -> None:
-        """Add a command to the slow log. The caller has already checked `is_slow`."""
-        if usage.operates and self.slow_ms > 0.0:
-            return
-        if usage.direct and self.slow_ms > 0.0 and 0 <= unix_ms - usage.last_logged_ms < DIRECT_INTERVAL_MS:
-            return
+        """Add a command that the slow log `takes`."""
         usage.last_logged_ms = unix_ms
         shown = [arguments[0], b"(redacted)"] if usage.name in REDACTED_COMMANDS else truncate_arguments(arguments)
-        entry = SlowCommand(self._next_entry_id, unix_ms, int(duration_ms * 1000), shown, address, client)
+        entry = SlowCommand(self._next_entry_id, unix_ms, parts, shown, address, client)
         self._next_entry_id += 1
         self.entries.appendleft(entry)
         self.trim_to(self.entries_max)

@@ -8,6 +8,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.time_parts import TimeParts
+
 SLOWLOG_THRESHOLD: Final = "slowlog-log-slower-than"
 SLOWLOG_LENGTH: Final = "slowlog-max-len"
 PROCESSOR_COUNTERS: Final = ("used_cpu_sys", "used_cpu_user")
@@ -25,6 +27,7 @@ class SlowEntry(msgspec.Struct, frozen=True, array_like=True):
     arguments: list[bytes]
     address: str
     client: bytes
+    parts: TimeParts | None = None
 
 
 class Figures(msgspec.Struct, frozen=True):

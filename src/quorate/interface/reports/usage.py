@@ -7,14 +7,15 @@ import msgspec
 USAGE_ROWS_MAX: Final = 100
 """The most buckets or users in one ranking, and in one metric."""
 OTHER_BUCKETS: Final = ":others"
-"""Stands for all buckets without properties. No bucket's name has a colon."""
+"""Stands for the buckets without properties that have no row of their own. No bucket's name has a colon."""
 MAXMEMORY: Final = ":maxmemory"
 """Stands for all Redis databases together, while `maxmemory` limits them."""
 
 
 class BucketUsage(msgspec.Struct):
-    """A bucket's size for one copy, and its estimated rates in the last minute. Sizes are null if they are not counted,
-    as for a bucket without properties, which is part of `:others`. The row `:maxmemory` shows that limit."""
+    """A bucket's size for one copy, and its estimated rates in the last minute. The size of a bucket without properties
+    is an estimate too. While there is none, it is null, and the bucket is part of `:others`. The row `:maxmemory` shows
+    that limit."""
 
     bucket: str
     keys: int | None = None

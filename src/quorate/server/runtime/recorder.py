@@ -66,7 +66,7 @@ class Recorder:
         self._points: deque[Point] = deque(maxlen=HISTORY_POINTS_MAX)
         self._events = _LogEventCollector()
         self._totals = self._read_totals()
-        self.reports = ActivityReports(node.router, log, self._history_since)
+        self.reports = ActivityReports(node.router, log, self._history_since, node.admin.bucket_sizes)
         node.admin.serve(
             ShowTop.handled_by(lambda _, reply: self.reports.top(reply)),
             ShowUsage.handled_by(lambda _, reply: self.reports.usage(reply)),

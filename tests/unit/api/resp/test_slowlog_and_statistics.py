@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from quorate.base.time_parts import TimeParts
 from quorate.interface.reports.activity import NodeHistory, TopDocument
 from quorate.interface.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
 from quorate.interface.reports.command_log import LOGGED_ARGUMENTS_MAX, CommandLog
@@ -55,9 +56,9 @@ def test_the_slow_log_is_bounded_and_has_no_passwords() -> None:
 
 def test_a_flood_of_commands_does_not_displace_the_slowest_one_from_the_slow_log() -> None:
     log = CommandLog()
-    log.add(log.usage("eval", False), [b"EVAL"], 900.0, 1, "", b"")
+    log.add(log.usage("eval", False), [b"EVAL"], TimeParts(work_ms=900.0), 1, "", b"")
     for unix_ms in range(1_000):
-        log.add(log.usage("hget", False), [b"HGET"], 11.0, unix_ms, "", b"")
+        log.add(log.usage("hget", False), [b"HGET"], TimeParts(work_ms=11.0), unix_ms, "", b"")
     assert log.slowest(1_000, 1)[0].arguments == [b"EVAL"]
 
 
@@ -106,7 +107,7 @@ def test_info_counts_the_keys_with_a_ttl() -> None:
 def test_any_node_reports_the_hot_and_large_keys_of_the_cluster() -> None:
     cluster = SmallCluster(4)
     reports: dict[int, Any] = {
-        number: ActivityReports(node.router, CommandLog(), lambda _: NodeHistory([], [], None))
+        number: ActivityReports(node.router, CommandLog(), lambda _: NodeHistory([], [], None), node.admin.bucket_sizes)
         for number, node in cluster.nodes.items()
     }
     for size in range(1, 60):

@@ -6,11 +6,13 @@ from contextlib import closing
 import msgspec
 import pytest
 
+from quorate.base.time_parts import TimeParts
 from quorate.cli.inspection.problems import problems_of
 from quorate.cli.main import run
 from quorate.cli.output.hosts import addresses_text
-from quorate.interface.reports.activity import NodeLoad, TopDocument
+from quorate.interface.reports.activity import HotKey, NodeLoad, SlowEntry, TopDocument
 from quorate.interface.reports.documents import ClusterDocument
+from quorate.interface.reports.key_clients import KeyClient
 from tests.support.protocols.partial_replies import typed
 from tests.unit.cli.scripted_cluster import encode_json_reply, report_without_plan
 from tests.unit.cli.scripted_node import ScriptedNode
@@ -84,6 +86,16 @@ def test_status_names_a_buckets_only_leader_and_counts_the_others_by_host(show):
     leader = {"groups": {"leading": ["a", "b"]}}
     text = show(status_with({"h1.2": leader, "h1.3": leader | {"led_buckets": ["jobs"]}, "h3.4": leader}), "status")
     assert "jobs: h1.3" in text and "h1 (4), h3.4 (2)" in text
+
+
+def test_top_shows_clients_as_text_and_the_parts_that_matter(show):
+    name = "shop\x1b[2J"
+    hot = HotKey("b", "k", b"k", 9, 0, [KeyClient(name, "10.0.0.7:*", "ann", 9)])
+    parts = TimeParts(0.1, 20, 79.9, 0, "h3.4")
+    slow = [SlowEntry("h1.1", 0, 100, ["SET"], "h:1", name, parts), SlowEntry("h2.1", 0, 50, ["GET"], "h:2")]
+    text = show(msgspec.to_builtins(TopDocument([hot], [], slow, 1.0)), "top")
+    assert "\x1b" not in text and text.count("shop") == 2 and "10.0.0.7:*" in text
+    assert "hosts 79.9 (h3.4), disk 20.0 " in text and "GET" in text
 
 
 def test_top_lists_hosts_and_saturated_workers(show):

@@ -177,7 +177,8 @@ def _client_info_line(connection: RespConnection) -> bytes:
         f"omem={pipeline.held_bytes} tot-mem={connection.flow.waiting_bytes()} "
         f"cmd={'NULL' if usage is None else usage.name} user={state.account.name} "
         f"redir={_redirect_id_of(connection.tracker)} resp={3 if state.resp3 else 2} "
-        f"lib-name={state.library.get(b'lib-name', '')} lib-ver={state.library.get(b'lib-ver', '')}\n"
+        f"lib-name={state.library.get(b'lib-name', '')} lib-ver={state.library.get(b'lib-ver', '')} "
+        f"tot-cmds={state.command_count}\n"
     ).encode()
 
 

@@ -205,23 +205,25 @@ def time(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
-    """SLOWLOG GET [count] | LEN | RESET. It covers this node or, at a shared address, its host."""
+    """SLOWLOG GET [count] [WITHPARTS] | LEN | RESET. It covers this node or, at a shared address, its host.
+
+    The parts of the duration come only on request, because go-redis cannot read an entry with a seventh field.
+    """
     log = connection.server.command_log
     action = arguments[1].upper()
-    if action != b"GET" and (action not in (b"LEN", b"RESET") or len(arguments) > 2):
-        raise CallerError("use SLOWLOG GET [count], SLOWLOG LEN or SLOWLOG RESET")
+    with_parts = action == b"GET" and arguments[-1].upper() == b"WITHPARTS"
+    counts = arguments[2 : len(arguments) - with_parts]
+    if action not in (b"GET", b"LEN", b"RESET") or len(counts) > (action == b"GET"):
+        raise CallerError("use SLOWLOG GET [count] [WITHPARTS], SLOWLOG LEN or SLOWLOG RESET")
     if action == b"RESET":
         _reset(connection, HostRequest(resets_slowlog=True))
         return
-    count = parse_integer(arguments[2], "the count", -1, INTEGER_MAX) if len(arguments) == 3 else 10
+    count = parse_integer(counts[0], "the count", -1, INTEGER_MAX) if counts else 10
     entries_max = SLOW_LOG_LENGTH_MAX if count < 0 else count
     pending = connection.pending_reply()
 
     def reply(length: int, entries: list[SlowEntry]) -> None:
-        rows = [
-            [one.number, one.unix_ms // 1000, one.duration_us, one.arguments, one.address.encode(), one.client]
-            for one in entries
-        ]
+        rows = [_slow_log_row(one, with_parts) for one in entries]
         pending.fill(replies.encode(rows if action == b"GET" else length, pending.resp3))
 
     def on_report(report: HostReport) -> None:
@@ -231,6 +233,20 @@ def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
         reply(len(log.entries), slow_entries(log)[:entries_max])
     else:
         connection.state.host.ask(HostRequest(slow_entries_max=entries_max), pending.unless_failed(on_report))
+
+
+def _slow_log_row(entry: SlowEntry, with_parts: bool) -> list[object]:
+    row = [
+        entry.number,
+        entry.unix_ms // 1000,
+        entry.duration_us,
+        entry.arguments,
+        entry.address.encode(),
+        entry.client,
+    ]
+    if with_parts and entry.parts is not None:
+        row.append({**entry.parts.in_microseconds(), "waited-for": entry.parts.waited_for})
+    return row
 
 
 def _change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
@@ -382,6 +398,6 @@ COMMANDS = [
         in_script=lambda call, _: replies.time(call.database.clock.wall_ms()),
         need=Need.NOTHING,
     ),
-    Command("slowlog", slowlog, 2, 3, "This node's slow commands", ADMIN, group="server", need=Need.ADMIN),
+    Command("slowlog", slowlog, 2, 4, "This node's slow commands", ADMIN, group="server", need=Need.ADMIN),
     on_keys("memory", memory, 3, 5, "The size of a key", READ, "server", (2, 2, 1), example="USAGE $s"),
 ]

@@ -34,6 +34,7 @@ from quorate.api.resp.traits import Buckets
 from quorate.base import databases, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.base.time_parts import Part
 from quorate.data.glob import compile_glob, matches
 from quorate.data.rights import Need
 from quorate.data.session import Session
@@ -146,6 +147,8 @@ class _ScriptRuns:
             return await scripts.run_in_steps(*self._script, self._long_run)
         finally:
             self._lookahead_misses += lookahead.has_missed_key
+            if self._long_run is not None:
+                call.note_span(Part.WORK, began_ms)
 
 
 async def _run_script_subcommand(call: Call, arguments: list[bytes]) -> bytes:

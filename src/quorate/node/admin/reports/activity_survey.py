@@ -20,10 +20,11 @@ from quorate.interface.reports.activity import (
     merge_top_documents,
     text_of,
 )
-from quorate.interface.reports.command_log import CommandLog
+from quorate.interface.reports.command_log import CommandLog, SlowCommand
 from quorate.interface.reports.usage import UsageDocument, UsageTotals
 from quorate.net.messages import Status
 from quorate.net.waits import run
+from quorate.node.admin.reports.estimated_sizes import Census, EstimatedSizes
 from quorate.node.admin.reports.large_keys import LargeKeys
 from quorate.node.admin.reports.messages import ActivityAsk, ActivityReply, UsageAsk, UsageReply
 from quorate.node.admin.reports.usage import NodeUsage, UsageMeter, merge_usage
@@ -37,12 +38,15 @@ class ActivityReports(Component):
     """Collects activity reports from all members, and sends this node's report to the members that ask for it.
     `own_history(since_ms)` returns this node's history. Implements `interface.reports.activity.Activity`."""
 
-    def __init__(self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
+    def __init__(
+        self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory], census: Census
+    ) -> None:
         super().__init__(node)
-        self._slow_log = log
+        self._log = log
         self._own_history = own_history
         self._large_keys = LargeKeys(node)
         self._meter = UsageMeter(node, log)
+        self._estimates = EstimatedSizes(node.ports, census)
         serve_questions(self._peers, UsageAsk, self._answer_usage_ask)
         serve_questions(self._peers, ActivityAsk, self._answer_activity_ask)
 
@@ -80,7 +84,7 @@ class ActivityReports(Component):
         asked = list(filter(self._peers.usable, self._view.other_numbers))
         replies = await answers_with_own(self._peers, asked, UsageAsk, SURVEY_TIMEOUT_MS, self._answer_usage_ask)
         parts, missing = self._decode_reports(NodeUsage, replies)
-        return merge_usage(await self._meter.sizes(), parts, missing)
+        return merge_usage(await self._estimates.add_to(await self._meter.sizes()), parts, missing)
 
     async def _answer_usage_ask(self, ask: UsageAsk) -> UsageReply:
         return UsageReply(ask.id, Status.OK, msgspec.json.encode(self._meter.own_usage()))
@@ -109,16 +113,26 @@ class ActivityReports(Component):
 
     async def _own_top_document(self) -> TopDocument:
         clock, name = self._ports.clock, self._peers.names([self._ports.number])[0]
-        hot = [
-            HotKey(text_of(bucket_name(bucket)), text_of(key), key, reads, writes)
-            for bucket, key, reads, writes in self._load.traffic.hottest(clock.monotonic_ms())
-        ]
-        slow = [
-            SlowEntry(name, one.unix_ms, one.duration_us / 1000, [text_of(part) for part in one.arguments], one.address)
-            for one in self._slow_log.slowest(clock.wall_ms(), TOP_ENTRIES_MAX)
-        ]
+        hot = self._own_hot_keys()
+        slow = [_slow_entry_of(name, one) for one in self._log.slowest(clock.wall_ms(), TOP_ENTRIES_MAX)]
         large = await self._large_keys.largest()
         points = self._own_history(clock.wall_ms() - LOAD_WINDOW_MS).points
         own = [one for one in self._view.ring.members if one.number == self._ports.number]
         load = [mean_load(own[0], points)] if own and points else []
         return TopDocument(hot, large, slow, self._large_keys.searched, nodes=load)
+
+    def _own_hot_keys(self) -> list[HotKey]:
+        traffic, now_ms = self._load.traffic, self._ports.clock.monotonic_ms()
+        hottest = traffic.hottest(now_ms)
+        clients = self._log.key_clients.busiest({one[:2] for one in hottest}, traffic.began_ms, now_ms)
+        return [
+            HotKey(text_of(bucket_name(bucket)), text_of(key), key, reads, writes, clients.get((bucket, key), []))
+            for bucket, key, reads, writes in hottest
+        ]
+
+
+def _slow_entry_of(node: str, slow: SlowCommand) -> SlowEntry:
+    command = list(map(text_of, slow.arguments))
+    return SlowEntry(
+        node, slow.unix_ms, slow.duration_us / 1000, command, slow.address, text_of(slow.client), slow.parts
+    )

@@ -340,6 +340,8 @@ class QuorumLease:
             return
         peers, waited_ms = self._node.peers, self._age_ms()
         peers.detector.on_answer(member, waited_ms)
+        if self._done is not None:
+            self._node.ports.waits.note_member(member, self._asked_ms)
         # Ignore a grant that arrives after the lease's duration: another node may have held the lease in the meantime.
         if self._is_ending or waited_ms < self._hold_ms:
             self._record_reply(member, message)
@@ -396,6 +398,8 @@ class QuorumLease:
         if self._done is None:
             node.peers.requests.close(self._request_id)
             return
+        if self._awaited_members:
+            node.ports.waits.note_member(self._awaited_members[0], self._asked_ms)
         if not self._is_contended():
             self._hold_ms_min, self._requires_lease = 2 * self._hold_ms, node.view.bucket_of(self._key).w > 1
         self._fail_round()

@@ -12,6 +12,8 @@ from quorate.base.limits import (
     KIB,
     REQUEST_TIMEOUT_DEFAULT_MS,
 )
+from quorate.base.time_parts import TimeParts
+from quorate.base.wait_log import Division, OwnSpans
 from quorate.dynamo.load import ROUND_TRIPS_MAX
 from quorate.dynamo.parts import Parts
 from quorate.node.common.peers.node_peers import NodePeers
@@ -69,6 +71,11 @@ class NodePressure:
             return True
         is_slow = duration_ms >= _TIMED_OUT_MS or self.is_reconnecting() or self._suspects_live_peer()
         return is_slow and self.may_keep_waiting(0.0)
+
+    def divide_time(self, arrived_ms: float, began_ms: float, ended_ms: float, own: OwnSpans) -> TimeParts:
+        peers = self._parts.peers
+        division = Division(self._parts.ports.waits, began_ms, peers.requests.stalled_ms)
+        return division.divide(arrived_ms, ended_ms, own, lambda member: peers.names([member])[0])
 
     def ask_senders(self, limits: list[Limit], then: Callable[[], None]) -> None:
         ask_senders(self._parts.peers, limits, then)

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 from quorate.base.admission.limit import Limit
 from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
+from quorate.base.time_parts import Part
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.requests import GetRequest
 from quorate.node.common.peers.pressure import RECHECK_MS, NodePressure
@@ -68,7 +69,9 @@ class WaitingRequest(Generic[R_co]):
         """Send the reply, unless the request has already timed out."""
         if not self.answered:
             self.answered = True
-            self._parts.peers.requests.close(self._timer_id)
+            if self._timer_id:
+                self._parts.peers.requests.close(self._timer_id)
+                self._parts.ports.waits.note(Part.QUEUE, self.arrived_ms)
             self.reply(result)
 
     def may_await_outcome(self) -> bool:

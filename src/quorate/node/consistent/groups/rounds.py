@@ -147,6 +147,7 @@ class Round:
         self.reads: list[Read] = []
         self.began_ms = began_ms
         self.lease = lease
+        self.needs_sync = False
         self._early_senders: dict[Progress, list[Forwarder]] | None = None
         """The requests whose replies each follower has got in a `LeaderSynced`. None until the leader has synced."""
 

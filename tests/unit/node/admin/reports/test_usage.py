@@ -4,11 +4,12 @@ import logging
 
 import pytest
 
-from quorate.interface.reports.activity import HISTORY_STEP_MS, NodeHistory
+from quorate.interface.reports.activity import HISTORY_STEP_MS
 from quorate.interface.reports.usage import MAXMEMORY, OTHER_BUCKETS, USAGE_ROWS_MAX
 from quorate.interface.reports.user_counts import UserCounts
-from quorate.node.admin.reports.activity_survey import ActivityReports
-from tests.support.clusters.small_cluster import SmallCluster
+from quorate.node.admin.reports.messages import CensusAsk
+from tests.support.clusters.activity import reports_of
+from tests.support.clusters.small_cluster import SmallCluster, messages_of
 from tests.support.protocols.cluster_client import ClusterClient, server_of, session_of
 from tests.support.protocols.resp_session import command
 from tests.support.protocols.user_examples import PASSWORD, user
@@ -21,8 +22,7 @@ class Tenants:
         self.reports = {}
         for number, server in self.servers.items():
             server.logins.renew({"shop": user(write=["*"]), "logger": user(write=["logs"])})
-            router = self.cluster.nodes[number].router
-            self.reports[number] = ActivityReports(router, server.command_log, lambda _: NodeHistory([], [], None))
+            self.reports[number] = reports_of(self.cluster, number, server)
 
     def client(self, node, name=None):
         client = ClusterClient(self.cluster, self.servers[node])
@@ -55,11 +55,10 @@ def test_a_full_bucket_comes_first_and_names_its_writer_after_that_has_stopped()
         logger.call("SET", f"logs:{number}", "x" * 100_000)
     tenants.cluster.world.run(3_000)
     assert "OOM" in str(logger.call("SET", "logs:more", "x"))
-    logs, carts, others = tenants.usage().buckets
+    logs, carts = tenants.usage().buckets
     assert (logs.bucket, logs.top_writer, logs.when_full) == ("logs", "logger", "refuse")
     assert logs.used_fraction >= 1 and logs.refusals_per_s > 0
-    assert (carts.bucket, carts.top_writer, carts.live_bytes) == ("carts", "shop", None)
-    assert (others.bucket, others.keys) == (OTHER_BUCKETS, 1)
+    assert (carts.bucket, carts.top_writer, carts.keys) == ("carts", "shop", 1)
 
     tenants.cluster.kill(3)
     del tenants.reports[3]
@@ -69,6 +68,27 @@ def test_a_full_bucket_comes_first_and_names_its_writer_after_that_has_stopped()
     assert usage.users == [] and len(usage.missing) == 1
     assert tenants.counts(2)["writes"]["logs"] == 13
     assert "logger" not in tenants.counts(2)["commands"], "the ring has no such user"
+
+
+def test_buckets_without_properties_have_their_own_sizes():
+    tenants = Tenants(3)
+    client = tenants.client(2)
+    for bucket, size in (("carts", 5_000), ("users", 70_000)):
+        client.call("SET", f"{bucket}:a", "x" * size)
+        tenants.cluster.world.run(5_000)
+        rows = {one.bucket: one for one in tenants.cluster.call(tenants.reports[1].top).buckets}
+        assert rows[bucket].live_bytes == pytest.approx(size, abs=200)
+    assert rows.keys() == {"carts", "users"}
+
+
+def test_a_report_does_not_wait_for_estimates_of_sizes_that_hang():
+    tenants = Tenants(3)
+    tenants.client(2).call("SET", "carts:a", "milk")
+    tenants.cluster.world.run(5_000)
+    tenants.cluster.drops = messages_of(CensusAsk)
+    began_ms = tenants.cluster.world.now_ms
+    assert {one.bucket: one.keys for one in tenants.usage().buckets} == {"carts": None, OTHER_BUCKETS: 1}
+    assert tenants.cluster.world.now_ms - began_ms < 1_000
 
 
 def test_each_command_counts_once_and_a_denied_one_for_no_bucket():

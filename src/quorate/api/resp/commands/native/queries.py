@@ -171,7 +171,11 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
 
     async def read() -> feeds.ChangesPage:
         page = await feeds.changes(session, server.store, bucket, options.get(b"CURSOR", ""), limit, True, is_partial)
-        if page.changes or not wait_ms or not await feeds.wait(session, server.store, bucket, page, wait_ms):
+        if page.changes or not wait_ms:
+            return page
+        may_have_changes = await feeds.wait(session, server.store, bucket, page, wait_ms)
+        connection.excuse_wait(pending)
+        if not may_have_changes:
             return page
         # Use a new session, so that it has the user's current rights, and its time limit excludes the wait.
         renewed = FastPathSession(pending, connection.state.account, Options(timeout_ms=timeout_ms))

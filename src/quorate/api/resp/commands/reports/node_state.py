@@ -87,7 +87,7 @@ def _read_gauges(server: RespListener) -> Numbers:
 
 def slow_entries(log: CommandLog, first_number: int = 0) -> list[SlowEntry]:
     return [
-        SlowEntry(one.number, one.unix_ms, one.duration_us, one.arguments, one.address, one.client)
+        SlowEntry(one.number, one.unix_ms, one.duration_us, one.arguments, one.address, one.client, one.parts)
         for one in log.entries
         if one.number >= first_number
     ]

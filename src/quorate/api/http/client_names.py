@@ -1,0 +1,19 @@
+"""Names an HTTP or DynamoDB client after its `User-Agent`, for the slow log and the clients of hot keys."""
+
+import re
+from typing import Final
+
+from multidict import MultiMapping
+
+from quorate.base.limits import CLIENT_NAME_BYTES_MAX
+
+_AWS_APPLICATION_ID: Final = re.compile(r"(?:^| )app[/#](\S+)")
+_DETAILS: Final = re.compile(r" (?:(?:api|cfg|exec-env|ft|lang|lib|m|md|os|ua)/\S*|\([^()]*\))")
+"""What the AWS SDKs report about their platform and settings, and the comments of other clients."""
+
+
+def client_name_of(headers: MultiMapping[str]) -> bytes:
+    agent = headers.get("User-Agent", "")
+    application = _AWS_APPLICATION_ID.search(agent)
+    name = application[1] if application else _DETAILS.sub("", agent)
+    return name.encode("ascii", "backslashreplace")[:CLIENT_NAME_BYTES_MAX]
