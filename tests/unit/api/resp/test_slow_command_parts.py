@@ -130,6 +130,13 @@ def test_a_hedged_get_names_the_paused_replica_and_not_the_one_that_has_answered
     assert scene.last_entry(scene.first)[1:] == ("hosts", f"n{scene.second}")
 
 
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_read_of_an_uncached_key_counts_as_disk(conflicts) -> None:
+    scene = Scene(conflicts)
+    scene.cluster.engines[scene.first].reads.set_latency(SLOW_MS)
+    assert scene.run(scene.first, "GET b:cold").largest == "disk"
+
+
 def test_batched_puts_name_the_disk() -> None:
     scene = Scene("siblings")
     slow_down_disks(scene.cluster, scene.cluster.nodes, SLOW_MS)
