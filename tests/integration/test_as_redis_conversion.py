@@ -21,6 +21,7 @@ def test_the_command_that_a_refusal_names_converts_the_cluster_and_keeps_its_dat
     cluster = make_cluster(patient=True)
     with Redis(port=cluster.port()) as redis, quorate.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         redis.set("kept", 1)
+        db.bucket("notes").configure(conflicts="siblings")
         carts = db.bucket("carts")
         for item in ("milk", "tea"):
             carts.put("ann", item, context="")
@@ -30,8 +31,8 @@ def test_the_command_that_a_refusal_names_converts_the_cluster_and_keeps_its_dat
             assert code_of(raised.value) is ReplyCode.NEEDS_CONSENSUS
 
         preview = cluster.document("as-redis", "--plan-only")
-        assert preview["converted"] == ["carts", "default"]
-        assert cluster.cli("as-redis").returncode and b"siblings" in cluster.cli("as-redis", "--yes").stderr
+        assert preview["converted"] == ["carts", "default"] and preview["kept"] == ["notes"]
+        assert cluster.cli("as-redis").returncode and b"--keep" in cluster.cli("as-redis", "--yes").stderr
         assert cluster.document("as-redis", "--plan-only") == preview
 
         cluster.output("as-redis", "--yes", "--keep", "carts")

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from quorate._process import environment_without_settings, quorate_command
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.cli.nodes.supervisor import Supervisor
+from quorate.cli.nodes.supervisor import Supervisor, program_name
 
 
 @dataclass(repr=False, kw_only=True)
@@ -40,7 +40,8 @@ class ConvertingSupervisor(Supervisor):
             with suppress(ProcessLookupError):
                 process.kill()
         if not self._is_converted:
-            self._print_notice("The cluster was not converted. Leave out --as-redis to resume it.", "red")
+            advice = f"Resume it without --as-redis. You can then run `{program_name()} as-redis`, with its options."
+            self._print_notice(f"The cluster was not converted. {advice}", "red")
             self._stop_requests = max(self._stop_requests, 1)
         self._changed.set()
 

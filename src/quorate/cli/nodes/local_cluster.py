@@ -294,7 +294,7 @@ def _print_cluster_ready(plan: LocalCluster, children: list[Child], is_as_redis:
     host_of = {member.name: member.host for member in plan.cluster.ring.members}
     hosts = by_host(children, lambda child: (child.spec.name, host_of.get(child.spec.name, "")))
     workers = max(len(those) for _, those in hosts)
-    count = f"{len(hosts)} nodes" + (f" of {workers} workers" if workers > 1 else "")
+    count = ("1 node" if len(hosts) == 1 else f"{len(hosts)} nodes") + (f" of {workers} workers" if workers > 1 else "")
     lines = ["", click.style(f"Cluster {verb}: {count}, data in {printable(str(plan.path))}", bold=True)]
     lines += [f"  {line}" for line in host_lines([(name, [child.listen for child in those]) for name, those in hosts])]
     lines += ["", f"Dashboard: http://{children[0].listen['http']}/ui/"]

@@ -9,6 +9,7 @@ from typing import Annotated, Final, get_args
 import msgspec
 
 from quorate.base.errors import CallerError
+from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.interface.calls.arguments import (
     Argument,
     BucketName,
@@ -73,6 +74,13 @@ class ListBuckets(AdminCall[dict[str, ShownProperties]]):
 
     syntax = "KV.BUCKETS"
     need = Need.NOTHING
+
+
+class ListBucketSettings(AdminCall[dict[str, BucketSettings]]):
+    """List only the properties that each bucket does not inherit."""
+
+    syntax = "KV.BUCKETS OWN"
+    need = Need.ADMIN
 
 
 class ShowBucket(AdminCall[ShownProperties]):

@@ -7,8 +7,9 @@ from typing import Any
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.steps import run
+from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.interface.calls import access, maintenance, members, reports
-from quorate.interface.calls.buckets import CancelEpoch, PruneEpoch, StageEpoch, SwapEpochs
+from quorate.interface.calls.buckets import CancelEpoch, ListBucketSettings, PruneEpoch, StageEpoch, SwapEpochs
 from quorate.interface.calls.call import AdminCall, Handler
 from quorate.interface.calls.restores import (
     AbortRestore,
@@ -129,6 +130,7 @@ class AdminCommands:
             access.ShowRotation.handled_by(self.secrets.run_step),
             access.BeginRotation.handled_by(self.secrets.run_step),
             access.FinishRotation.handled_by(self.secrets.run_step),
+            ListBucketSettings.handled_by(lambda _, reply: reply(self._bucket_settings())),
             StageEpoch.handled_by(lambda call, reply: epochs.take(call.bucket, "stage", 0, reply, call.force)),
             CancelEpoch.handled_by(lambda call, reply: epochs.take(call.bucket, "cancel", call.id, reply)),
             PruneEpoch.handled_by(lambda call, reply: epochs.take(call.bucket, "prune", 0, reply)),
@@ -182,6 +184,9 @@ class AdminCommands:
         by: Author | None = None,
     ) -> None:
         self.epochs.flush(buckets, reply, spared, by)
+
+    def _bucket_settings(self) -> dict[str, BucketSettings]:
+        return {name.decode(errors="replace"): own for name, own in self._node.view.metadata.buckets.buckets.items()}
 
     def default_grace_ms(self) -> int:
         return self._node.grace.kept_ms(self._node.view.bucket(b""))

@@ -18,6 +18,7 @@ OPERATOR_COMMANDS = {
     ("KV.BACKUP", "STATUS"),
     ("KV.BACKUP", "START", "/tmp/x", "20261223T161500Z"),
     ("KV.BUCKET", "carts", "n=1"),
+    ("KV.BUCKETS", "OWN"),
     ("KV.COMMIT", "leave1", '{"kind": "leave", "node": "n1"}'),
     ("KV.COMPACT", "START"),
     ("KV.COMPACT", "STATUS"),
