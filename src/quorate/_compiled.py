@@ -70,7 +70,6 @@ CONSTANTS: Final = (
     "quorate/base/ranges.py",
     "quorate/base/reply_codes.py",
     "quorate/client/policy/window.py",
-    "quorate/client/write_context.py",
     "quorate/data/events.py",
     "quorate/data/failures.py",
     "quorate/data/session_settings.py",

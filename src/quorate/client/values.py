@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn, Protocol, cast
 
 from quorate.base.errors import CallerError, ConditionNotMet, PeerError, SiblingsError, WrongType
 from quorate.base.limits import CONTENT_TYPE_BYTES_MAX
-from quorate.client.write_context import ALONE_SUFFIX
+from quorate.values.versions.context_tokens import ALONE_SUFFIX
 
 BYTES_TYPE: Final = "application/octet-stream"
 TEXT_TYPE: Final = "text/plain; charset=utf-8"

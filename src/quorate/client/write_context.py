@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-ALONE_SUFFIX: Final = ".alone"
-"""A node appends this to the context in a reply that it has made without any other host."""
+from quorate.values.versions.context_tokens import ALONE_SUFFIX
 
 
 class WriteContext(str):

@@ -27,9 +27,9 @@ from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
 from quorate.cli.output.tables import show_message
 from quorate.client.wire.ring_reply import level_of_reply
-from quorate.client.write_context import ALONE_SUFFIX
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.metadata.table_names import BUCKET_PREFIX, TABLE_KEY_PATTERN
+from quorate.values.versions.context_tokens import ALONE_SUFFIX
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
