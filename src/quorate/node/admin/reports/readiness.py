@@ -175,9 +175,10 @@ class Readiness(Component):
         """True if `quorum` replicas are connected, or as many hosts with replicas or fallbacks. In an always-writable
         bucket, those accept every write. Each zone has only one replica of a key, so a zone that is cut off depends on
         them. With `when_alone=accept`, a host that is alone is its own quorum."""
-        if bucket.accepts_alone and self._is_alone():
-            return True
         connected, hosts = self._peers.connected, self._view.hosts
+        # Unlike `serves_alone`, this holds while requests still wait a moment for another host to return.
+        if bucket.accepts_alone and self._peers.is_alone(lambda one: self._view.is_near(one) and connected(one)):
+            return True
         reached = list(filter(connected, placement.read_replicas))
         if len(reached) >= quorum:
             return True
@@ -185,11 +186,6 @@ class Readiness(Component):
             return False
         reached += filter(connected, placement.fallbacks)
         return len({hosts.get(member) for member in reached}) >= quorum
-
-    def _is_alone(self) -> bool:
-        """True if no other host of this region is connected. Requests may still wait a moment for one to return."""
-        peers, near = self._peers, filter(self._view.is_near, self._view.other_numbers)
-        return not any(peers.connected(member) and not peers.shares_host(member) for member in near)
 
     def _others_can_take_over(self) -> bool:
         """True if enough other hosts can take over this node's clients: at least half are connected and, according to

@@ -111,8 +111,7 @@ class Withdrawals(Component):
         level = logging.INFO if message.state is HostState.HEALTHY else logging.WARNING
         log.log(level, "%s reports that it is %s", self._peers.names([member])[0], message.state.name.lower())
         self._apply(member)
-        hosts = self._view.hosts
-        if message.state is not HostState.HEALTHY and hosts.get(member) == hosts.get(self._ports.number):
+        if message.state is not HostState.HEALTHY and self._peers.shares_host(member):
             for listener in self.on_sibling_fault:
                 listener()
 

@@ -3,6 +3,8 @@
 Collection types (such as sets) and TTLs use the history to decide whether unseen writes may still arrive.
 """
 
+from collections.abc import Callable
+
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.base.node_ports import Ports
@@ -26,7 +28,7 @@ class NodePeers(Peers):
         super().__init__(ports, read_only_mode, view)
         self._is_near = view.is_near
         self.clocks = Clocks(ports, view, self)
-        self.outages = Outages(ports, view, self)
+        self.outages = Outages(ports, view, self, self.is_alone)
         self.indirect = IndirectRequests(ports, view, self, self.outages)
         self.late_writes = LateWrites(ports, self)
         self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
@@ -144,13 +146,17 @@ class NodePeers(Peers):
         """
         if not bucket.accepts_alone or self.has_withdrawn or not self._view.is_member:
             return False
-        has_other_hosts = False
-        for member in self._view.other_numbers:
-            if self._is_near(member) and not self.shares_host(member):
-                if self.outages.expects(member, 0.0):
-                    return False
-                has_other_hosts = True
-        return has_other_hosts
+        return self.is_alone(self._is_expected_in_region) and not self.is_alone(self._is_near)
+
+    def _is_expected_in_region(self, member: int) -> bool:
+        return self._is_near(member) and self.outages.expects(member, 0.0)
+
+    def is_alone(self, is_present: Callable[[int], bool]) -> bool:
+        """True if no member of another host `is_present`."""
+        for member in self._view.other_numbers:  # noqa: SIM110 - a generator is slower
+            if not self.shares_host(member) and is_present(member):
+                return False
+        return True
 
     def shares_host(self, member: int) -> bool:
         """True for this node, and for the other workers of its host."""

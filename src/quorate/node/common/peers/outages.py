@@ -14,6 +14,7 @@ A host that is cut off sets its doubts aside until it reaches another. It has no
 fewer hosts than a key has replicas.
 """
 
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
@@ -31,11 +32,14 @@ refuses its peers until it has its identity again, and they back off."""
 
 
 class Outages:
-    def __init__(self, ports: Ports, view: ClusterView, peers: Peers) -> None:
+    def __init__(
+        self, ports: Ports, view: ClusterView, peers: Peers, is_alone: Callable[[Callable[[int], bool]], bool]
+    ) -> None:
         now_ms = ports.clock.monotonic_ms()
         self._ports: Final = ports
         self._view: Final = view
         self._peers: Final = peers
+        self._lacks_other_hosts: Final = is_alone
         self._doubted: set[int] = set(view.other_numbers)
         self._doubts_end_ms = now_ms + (_SLOW_RETURN_MS if ports.engine.report.fresh else RETURN_MS)
         self._running_since_ms = now_ms
@@ -76,7 +80,7 @@ class Outages:
     def update(self) -> None:
         """Notice this node's own stalls and cuts. Call it on each tick."""
         now_ms = self._ports.clock.monotonic_ms()
-        is_alone = not self._hears_another_host()
+        is_alone = self._lacks_other_hosts(self._is_heard)
         if now_ms - self._updated_ms > LONG_STALL_MS:
             self._running_since_ms = now_ms
             self._begin_doubts()
@@ -103,14 +107,5 @@ class Outages:
     def _extend_doubts(self, duration_ms: float) -> None:
         self._doubts_end_ms = max(self._doubts_end_ms, self._ports.clock.monotonic_ms() + duration_ms)
 
-    def _hears_another_host(self) -> bool:
-        hosts = self._view.hosts
-        own = hosts.get(self._ports.number)
-        for member in self._view.other_numbers:
-            if (
-                hosts.get(member) != own
-                and self._peers.connected(member)
-                and not self._ports.transport.is_overdue(member)
-            ):
-                return True
-        return False
+    def _is_heard(self, member: int) -> bool:
+        return self._peers.connected(member) and not self._ports.transport.is_overdue(member)
