@@ -10,7 +10,7 @@ from typing import ClassVar
 from quorate.base.node_ports import Ports
 from quorate.dynamo.gossip.failure_detector import SLOW_ANSWER_MS, STALL_MS, TICK_INTERVAL_MS
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
-from quorate.dynamo.gossip.peers import TIMER_LATE_MS, Peers
+from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.load import Load
 
 PROBE_TIMEOUT_MS = 1_000.0
@@ -25,8 +25,7 @@ class _ProbeOperation:
 
     reply_kinds: ClassVar[tuple[type, ...]] = (ProbeReply,)
 
-    def __init__(self, ports: Ports, peers: Peers, member: int, is_loop_busy: bool) -> None:
-        self._is_loop_busy = is_loop_busy
+    def __init__(self, ports: Ports, peers: Peers, member: int) -> None:
         self._ports = ports
         self._peers = peers
         self._member = member
@@ -43,8 +42,6 @@ class _ProbeOperation:
             return
         self._peers.requests.close(self.id)
         self._peers.detector.on_answer(member, self._ports.clock.monotonic_ms() - self._sent_ms)
-        if not self._is_loop_busy:  # Load must not look like distance.
-            self._peers.detector.on_network_round_trip(member)
 
     def on_disconnected(self, member: int) -> None:
         pass
@@ -102,8 +99,7 @@ class HealthMonitor:
         for member in self._peers.detector.due_probes(now_ms, is_demoted):
             if self._ports.transport.connected(member):
                 self._ports.count("probes")
-                probe = _ProbeOperation(self._ports, self._peers, member, self.tick_lag_ms > TIMER_LATE_MS)
-                self._ports.transport.send(member, Probe(probe.id))
+                self._ports.transport.send(member, Probe(_ProbeOperation(self._ports, self._peers, member).id))
         suspected = dict(self._peers.detector.suspects)
         for member in self._suspects_at_last_tick:
             if member not in suspected and self._ports.transport.connected(member):

@@ -10,8 +10,8 @@ A peer can be:
 - *silent*: it has unanswered requests and sends nothing at all (see `silence`).
 
 Peers may be 100 ms apart, so each judgement first subtracts the peer's *distance*: its shortest recent round trip. An
-average would not do, because a peer that slows down would just appear to move away. But if most peers suddenly answer
-even probes late, the network has changed, and their distances rise immediately.
+average would not do, because a peer that slows down would just appear to move away. A distance therefore rises only
+after a window, or if a caller has found that the network has changed (`raise_distance`).
 
 Healthy, near peers exchange no heartbeats, because requests are better evidence than an idle link. Probes go only to
 the peers that reads avoid. Timeouts during a stall of this node are not counted.
@@ -52,9 +52,7 @@ DISTANCE_WINDOW_MS: Final = 30_000.0
 """A peer's distance is its shortest round trip in the current and the previous window of this length. If its route gets
 longer, the peer counts as slow until the old minimum expires."""
 MOVED_MS: Final = 50.0
-"""An answer is *late* if it takes this much longer than the peer's distance."""
-MOVED_ANSWERS: Final = 2
-"""After this many late answers in a row, a peer is probed. After as many late probes, it may have moved away."""
+"""A round trip that has grown by less upsets no timeout, so the distance follows only after `DISTANCE_WINDOW_MS`."""
 NEAR_ROUND_TRIP_MS: Final = 5.0
 """A peer with a shorter round trip than this is near. Reads still prefer the nearest, but timeouts are not extended."""
 FARTHER_PEER_FACTOR: Final = 2.0
@@ -91,17 +89,9 @@ class _PeerHealth:
         """The shortest round trip in the current and the previous window. Infinite until the peer answers."""
         self.window_min_round_trip_ms = inf
         """The shortest round trip in the current window."""
-        self.late_answers = 0
-        self.late_probes = 0
-        self.late_min_ms = inf
-        """The late answers in a row, the probes among them, and the shortest of their round trips."""
         self.probe_interval_ms = PROBE_INTERVAL_MIN_MS
         self.probed_at_ms = now_ms
         self.reason = "not connected yet"
-
-    def forget_late_answers(self) -> None:
-        self.late_answers = self.late_probes = 0
-        self.late_min_ms = inf
 
 
 class FailureDetector:
@@ -112,8 +102,8 @@ class FailureDetector:
         self._stalled_until_ms = 0.0
         self._ticked_at_ms = 0.0
         self._window_began_ms = 0.0
-        self._moved_ms = -inf
-        """When most peers were last found to have moved away."""
+        self._raised: set[int] = set()
+        """The peers whose distances were raised since the last answer of any peer. An idle node does not probe them."""
         self._silence = SilenceDetector()
         self.silent: dict[int, bool] = self._silence.peers
         """The peers that have stopped responding, or have only just resumed. The dictionary is updated in place."""
@@ -127,7 +117,7 @@ class FailureDetector:
         """The expected round trip of each peer that is farther away than `NEAR_ROUND_TRIP_MS`."""
         self.farther: dict[int, int] = {}
         """Maps each peer that is clearly farther away than the nearest ones to its rank by distance: 1, 2, and so on.
-        Reads ask the peers with low ranks first."""
+        Demoted peers rank last. Reads ask the peers with low ranks first."""
         self.suspects: dict[int, bool] = {}
         """The connected peers that are suspected. Empty in a healthy cluster."""
 
@@ -166,41 +156,26 @@ class FailureDetector:
         state = self._health_by_peer.get(peer)
         if state is None:
             return
+        if self._raised:
+            self._raised.clear()
         state.latency_ms += LATENCY_WEIGHT * (latency_ms - state.latency_ms)
         if latency_ms < state.window_min_round_trip_ms:
             state.window_min_round_trip_ms = latency_ms
             if latency_ms < state.distance_ms:
                 self._lower_distance(peer, state, latency_ms)
-        if latency_ms >= state.distance_ms + MOVED_MS:
-            state.late_answers += 1
-            state.late_min_ms = min(state.late_min_ms, latency_ms)
-        elif state.late_answers:
-            state.forget_late_answers()
         if latency_ms < SLOW_ANSWER_MS or latency_ms - self.distant.get(peer, 0.0) < SLOW_ANSWER_MS:
             state.successes += weight
             if state.suspected:
                 self._clear_suspicion(peer, state)
 
-    def on_network_round_trip(self, peer: int) -> None:
-        """Note that the last answer of `peer` was to a probe, which has waited neither for a disk nor for this node."""
+    def raise_distance(self, peer: int, round_trip_ms: float) -> None:
+        """Adopt a much longer round trip to `peer`, whose cause is the network. Any faster answer lowers it again."""
         state = self._health_by_peer.get(peer)
-        if state is not None and state.late_answers:
-            state.late_probes += 1
-
-    def _raise_distances(self, now_ms: float) -> None:
-        """Adopt the longer round trips if most peers in use have moved away. One such peer is merely slow."""
-        moved = [state for state in self._health_by_peer.values() if state.late_probes >= MOVED_ANSWERS]
-        if not moved:
-            return
-        if now_ms - self._moved_ms >= DISTANCE_WINDOW_MS:
-            unmoved = [one for one in self._health_by_peer.values() if one.successes >= 1.0 and not one.late_answers]
-            if len(moved) <= max(1, len(unmoved)):
-                return
-            self._moved_ms = now_ms
-        for state in moved:
-            state.distance_ms = state.window_min_round_trip_ms = state.late_min_ms
-            state.latency_ms = max(state.latency_ms, state.distance_ms)
-            state.forget_late_answers()
+        if state is not None and round_trip_ms >= state.distance_ms + MOVED_MS:
+            state.distance_ms = state.window_min_round_trip_ms = round_trip_ms
+            state.latency_ms = max(state.latency_ms, round_trip_ms)
+            self.distant[peer] = ROUND_TRIP_JITTER_FACTOR * round_trip_ms
+            self._raised.add(peer)
 
     def _lower_distance(self, peer: int, state: _PeerHealth, distance_ms: float) -> None:
         """Record a new shortest round trip to `peer`."""
@@ -267,7 +242,6 @@ class FailureDetector:
                 if state.window_min_round_trip_ms < inf:
                     state.distance_ms = state.window_min_round_trip_ms
                     state.window_min_round_trip_ms = inf
-        self._raise_distances(now_ms)
         self.distant = {
             peer: ROUND_TRIP_JITTER_FACTOR * state.distance_ms
             for peer, state in self._health_by_peer.items()
@@ -304,6 +278,9 @@ class FailureDetector:
                 usual_ms = max(least_ms[peer], known[peer].latency_ms)
             if group:
                 farther[peer] = group
+        for peer in self.demoted:
+            if peer in self._health_by_peer:  # Its distance may be outdated, because few of its answers are awaited.
+                farther[peer] = farther.get(peer, 0) + group + 1
         return farther
 
     def update_silent_peers(
@@ -334,16 +311,13 @@ class FailureDetector:
         return 0.0 if now_ms - self._ticked_at_ms > TICK_INTERVAL_MS + STALL_MS else now_ms - self._stalled_until_ms
 
     def due_probes(self, now_ms: float, is_demoted: bool = False) -> list[int]:
-        """Return the suspected, slow, silent, late and distant peers to ping now. Pings to a suspect back off.
+        """Return the suspected, slow, silent and distant peers to ping now. Pings to a suspected peer back off.
 
         `is_demoted` is about this node. A demoted node repeats its verdict to all peers, so it exchanges fewer pings.
         """
         due = []
         unwell = {*self.suspects, *(self.slow.keys() - self.demoted.keys()), *self.silent} & self._health_by_peer.keys()
-        for peer, state in self._health_by_peer.items():
-            if state.connected and state.late_probes < MOVED_ANSWERS <= state.late_answers:
-                unwell.add(peer)
-        for peer in sorted(unwell | self.distant.keys() | self.farther.keys()):
+        for peer in sorted(unwell | ({*self.distant, *self.farther} - self._raised)):
             state = self._health_by_peer[peer]
             is_rare = is_demoted or peer in self.demoted
             calm_interval_ms = PROBE_INTERVAL_MAX_MS if is_rare else DISTANT_PROBE_INTERVAL_MS

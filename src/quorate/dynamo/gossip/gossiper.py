@@ -56,6 +56,8 @@ class GossipRounds:
         self._rings = rings
         self._lacks_writes = lacks_writes
         self._on_peer_clock = on_time
+        self.on_arrival: list[Callable[[int, float], None]] = []
+        """Called with the sender of each gossip message, and the time by which the message is late."""
         self._own_member = own
         self._software_version = software
         self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
@@ -76,6 +78,8 @@ class GossipRounds:
         """Handle a gossip message from `member`. Raises `PeerError` if it is malformed."""
         if isinstance(message, GossipSyn):
             self._on_peer_clock(member, message.wall_ms)
+        for listener in self.on_arrival:
+            listener(member, age_ms)
         heard = self._gossip.receive(message, self._ports.clock.wall_ms() + CLOCKS_APART_MAX_MS)
         if heard.answer is not None:
             self._ports.transport.send(member, heard.answer)

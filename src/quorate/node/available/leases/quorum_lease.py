@@ -240,6 +240,8 @@ class QuorumLease:
         lease until its deadline, and also asks replicas that are suspected to be down.
         """
         self._ends_ms = self._asked_ms = 0.0
+        self._granted_after_ms = 0.0
+        """How long the last grant took. The failure detector may not know yet that the replicas are that far."""
         self._hold_ms = self._ring_version = self._write_time_max = self._must_exceed_time = (
             self._contact_changed_ms
         ) = self._silent_rounds = 0
@@ -293,7 +295,8 @@ class QuorumLease:
     def _begin_round(self, members: list[int], now_ms: float) -> None:
         node, peers, own = self._node, self._node.peers, self._node.ports.number
         others = [member for member in members if member != own]
-        way_ms = max(peers.patience_ms(others), min([peers.detector.latency_ms(one) for one in others], default=0.0))
+        usual_ms = min([peers.detector.latency_ms(one) for one in others], default=0.0)
+        way_ms = max(peers.patience_ms(others), usual_ms, self._granted_after_ms)
         round_trips = FIRST_REGION_ROUND_TRIPS if self._mode == TAKE else LEASE_ROUND_TRIPS
         self._hold_ms = min(self._hold_ms_min + int(round_trips * way_ms), HOLD_MAX_MS)
         self._ring_version, self._asked_ms, self._must_reacquire = node.view.version, now_ms, False
@@ -363,6 +366,7 @@ class QuorumLease:
             return
         if are_majorities(self._replica_sets, self._granted_digests):
             self.is_held, self.refusal = True, None
+            self._granted_after_ms = self._age_ms()
             self._end_wait()
         elif not are_majorities(self._replica_sets, [*self._granted_digests, *self._awaited_members]):
             self._fail_round()

@@ -52,8 +52,8 @@ class Verdict(Component):
         self._withdrawals = withdrawals
         self.syncs = Syncs(node, withdrawals, self._update)
         self.disk_errors = DiskErrors(node, self.syncs, self._update)
-        self._distance = Distance(node, self._update)
-        withdrawals.on_sibling_fault += [self.syncs.test, self._distance.suspect]
+        self.distance = Distance(node, self._update)
+        withdrawals.on_sibling_fault += [self.syncs.test, self.distance.suspect]
         node.peers.dispatch.exempt.update([SyncProbe, SyncProbeReply])
         serve_questions(node.peers, SyncProbe, self._answer_probe)
 
@@ -72,7 +72,7 @@ class Verdict(Component):
             return Sickness.READ_ERRORS
         if self.syncs.state is HostState.DEMOTED:
             return Sickness.SLOW_DISK
-        return Sickness.FAR if self._distance.is_far else Sickness.NONE
+        return Sickness.FAR if self.distance.is_far else Sickness.NONE
 
     def describe(self) -> str:
         """Describe the `sickness` for operators, or return "" if there is none."""
@@ -80,7 +80,7 @@ class Verdict(Component):
             case Sickness.NONE:
                 return ""
             case Sickness.FAR:
-                return f"the host is far from the others ({self._distance.round_trip_ms:.0f} ms), so they lead instead"
+                return f"the host is far from the others ({self.distance.round_trip_ms:.0f} ms), so they lead instead"
             case Sickness.SLOW_DISK:
                 return _SLOW_TEXT
             case Sickness.HUNG_DISK:
@@ -105,8 +105,8 @@ class Verdict(Component):
 
     def _has_healthy_peer(self) -> bool:
         hosts, peers = self._view.hosts, self._peers
-        sick = {hosts.get(member) for member in (self._ports.number, *peers.detector.demoted)}
-        return any(peers.connected(member) and hosts[member] not in sick for member in self._view.other_numbers)
+        sick = {hosts.get(member) for member in peers.detector.demoted}
+        return not peers.is_alone(lambda member: peers.connected(member) and hosts[member] not in sick)
 
     async def _answer_probe(self, probe: SyncProbe) -> SyncProbeReply:
         if probe.syncs:
@@ -117,7 +117,7 @@ class Verdict(Component):
         return SyncProbeReply(probe.id, round(max(self.syncs.sync_ms, self._storage.sync_timer.last_ms)))
 
     def _update(self) -> None:
-        by_distance = HostState.DEMOTED if self._distance.is_far else HostState.HEALTHY
+        by_distance = HostState.DEMOTED if self.distance.is_far else HostState.HEALTHY
         state = max(self.syncs.state, self.disk_errors.state, by_distance)
         if state is self.state:
             return

@@ -108,18 +108,14 @@ def test_a_shorter_round_trip_is_noticed_immediately_and_a_longer_one_after_a_wh
     assert (detector.slow, detector.suspects, detector.farther) == ({}, {}, {4: 1})
 
 
-@pytest.mark.parametrize(("moved", "distant"), [([2, 3, 4], [2, 3, 4]), ([2, 3], [2, 3]), ([2], [])])
-def test_distances_rise_immediately_if_most_peers_answer_even_probes_late(moved: list[int], distant: list[int]) -> None:
+def test_only_a_much_longer_route_raises_a_distance_and_a_fast_answer_lowers_it_again() -> None:
     detector = detector_with_latencies({2: 0.5, 3: 0.5, 4: 0.5})
-    record_answers(detector, {2: 0.5, 3: 0.5, 4: 0.5} | dict.fromkeys(moved, 210.0), 2)
+    for peer, round_trip_ms in {2: 210.0, 3: 210.0, 4: 20.0}.items():
+        detector.raise_distance(peer, round_trip_ms)
+    assert list(detector.distant) == [2, 3]
+    detector.on_answer(3, 0.5)
     detector.tick(TICK_INTERVAL_MS)
-    assert detector.distant == {}, "slow disks delay answers too"
-    for now_ms in (2 * TICK_INTERVAL_MS, 3 * TICK_INTERVAL_MS):
-        for peer in detector.due_probes(now_ms):
-            detector.on_answer(peer, 210.0)
-            detector.on_network_round_trip(peer)
-        detector.tick(now_ms)
-    assert list(detector.distant) == distant
+    assert list(detector.distant) == [2]
 
 
 def test_an_idle_distant_peer_keeps_its_measured_distance_and_is_probed() -> None:
