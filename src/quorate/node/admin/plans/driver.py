@@ -54,7 +54,7 @@ check."""
 UNSOLICITED_REPORT_ID: Final = 0
 """The `id` of a progress report that a member sends without being asked."""
 DELAY_PER_VOTER_RANK_MS: Final = 2_000.0
-"""A voter waits this long for each reachable voter with a lower number, before it advances or aborts a plan."""
+"""A voter waits this long for each reachable voter that comes earlier, before it advances or aborts a plan."""
 PROGRESS_TIMEOUT_MS: Final = 1_000
 LEAVER_WAIT_MS: Final = 60_000.0
 """How long the last stage waits for an unreachable member that the plan removes."""
@@ -123,11 +123,14 @@ class PlanDriver(Component):
 
     def report(self) -> None:
         """Send this node's progress to the first reachable voter."""
-        first = next((voter for voter in sorted(self._rings.chain.ring.voters) if self._peers.usable(voter)), 0)
+        first = self._peers.first_usable(self._voters_in_order())
         if first == self._ports.number:
             self._task.hurry(CHECK_SOON_MS)
         elif first:
             self._ports.transport.send(first, self._own_progress(UNSOLICITED_REPORT_ID))
+
+    def _voters_in_order(self) -> tuple[int, ...]:
+        return self._peers.demoted_last(tuple(sorted(self._rings.chain.ring.voters)))
 
     def _on_progress_report(self, member: int, message: StandingReply, age_ms: float) -> None:
         """Handle an answer to a `StandingAsk`, or a member's own report of its progress."""
@@ -213,7 +216,7 @@ class PlanDriver(Component):
         away = self._peers.unusable() if self._view.converting is not None else []
         kept = {member: self._usable_ms.get(member, now_ms) for member in away}
         self._usable_ms = dict.fromkeys(self._view.other_numbers, now_ms) | kept
-        voters = sorted(self._rings.chain.ring.voters)
+        voters = self._voters_in_order()
         may_drive = self._view.serves and self._ports.number in voters
         if self._view.ring.transition is None or not may_drive:
             self._may_advance_since_ms = None

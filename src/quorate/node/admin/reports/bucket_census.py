@@ -33,6 +33,7 @@ from quorate.net.waits import pause, run
 from quorate.node.admin.reports.messages import CensusAsk, CensusReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.common.peers.needed_members import needed_members
 from quorate.replica.bucket_ranges import bucket_prefix, first_bucket
 from quorate.replica.sizes.meter import NEVER, Meter
 from quorate.replica.sizes.sums import counting_member
@@ -189,7 +190,9 @@ class BucketCensus(Component):
         elif not self._view.serves:
             reply(Failure("unavailable", self._rings.why_not_serving))
         else:
-            run(self._collect_page(request, after, min(max(1, request.limit), BUCKETS_PER_PAGE_MAX)), reply)
+            needed = needed_members(self._view, self._peers, self._view.listed(request.bucket))
+            away = [member for member in self._view.other_numbers if member not in needed]
+            run(self._collect_page(request, after, min(max(1, request.limit), BUCKETS_PER_PAGE_MAX), away), reply)
 
     async def count_epochs(self, names: Sequence[bytes], away: Sequence[int] = (), reuses: bool = False) -> EpochCounts:
         """Count the keys in the live and previous epochs of these buckets and wildcards, and possibly of others. The

@@ -22,6 +22,7 @@ from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, within
 from quorate.node.common.limits.messages import SizesAsk, SizesReply
+from quorate.node.common.peers.needed_members import needed_members
 from quorate.node.common.peers.node_peers import NodePeers
 from quorate.replica.sizes.counters import OTHERS
 from quorate.replica.sizes.recount import Recount
@@ -78,7 +79,8 @@ class Sizes:
         self, age_ms_max: int = 0, among: tuple[bytes, ...] = EVERY_BUCKET, may_estimate: bool = False
     ) -> ClusterSizes | None:
         """Ask the members now. None if some partition has no replica that can count it."""
-        replies = await self.survey(age_ms_max, among, may_estimate)
+        replies = await self._survey_healthy(age_ms_max, among, may_estimate)
+        replies = replies or await self.survey(age_ms_max, among, may_estimate)
         sizes = sizes_by_name(replies.values())
         others = sizes.pop(OTHERS, Size())
         return ClusterSizes(sizes, others, may_estimate) if replies else None
@@ -86,6 +88,24 @@ class Sizes:
     async def collect_or_estimate(self, among: tuple[bytes, ...]) -> ClusterSizes | None:
         among = EVERY_BUCKET if b"*" in among else among
         return await self.collect(0, among) or await self.collect(REFRESH_MS // 2, among, may_estimate=True)
+
+    async def _survey_healthy(
+        self, age_ms_max: int, among: tuple[bytes, ...], may_estimate: bool
+    ) -> dict[int, SizesReply]:
+        """Like `survey`, but without the demoted members. Empty if there are none, or if they are
+        needed: to count a partition, or to decide between replicas that differ although no write is under way."""
+        view, peers = self._view, self._peers
+        others = needed_members(view, peers, view.listed(ALL_BUCKETS, among))
+        if not view.serves or others == list(filter(peers.usable, view.other_numbers)):
+            return {}
+        members = sorted([self._ports.number, *others])
+        ask = partial(self._ask, members, age_ms_max, among, may_estimate, not age_ms_max)
+        found = await ask()
+        if _outliers(found):
+            first, found = found, await ask()
+            if _held_keys(found) == _held_keys(first):
+                return {}
+        return found if self._able_to_count(found, among) == members else {}
 
     async def survey(
         self,
@@ -102,16 +122,7 @@ class Sizes:
         for _ in range(ROUNDS_MAX):
             if not self._have_all_partitions(members, among):
                 break
-            ask = partial(
-                SizesAsk,
-                members=members,
-                age_ms_max=age_ms_max,
-                among=among,
-                may_estimate=may_estimate,
-                compares=should_compare,
-            )
-            others = [member for member in members if member != self._ports.number]
-            found = await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
+            found = await self._ask(members, age_ms_max, among, may_estimate, should_compare)
             able = self._able_to_count(found, among)
             if able == members and should_compare:
                 should_compare = False
@@ -122,6 +133,15 @@ class Sizes:
                 return {member: found[member] for member in members}
             members = able
         return {}
+
+    async def _ask(
+        self, members: list[int], age_ms_max: int, among: tuple[bytes, ...], may_estimate: bool, compares: bool
+    ) -> dict[int, SizesReply]:
+        ask = partial(
+            SizesAsk, members=members, age_ms_max=age_ms_max, among=among, may_estimate=may_estimate, compares=compares
+        )
+        others = [member for member in members if member != self._ports.number]
+        return await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
 
     def _able_to_count(self, replies: dict[int, SizesReply], among: tuple[bytes, ...]) -> list[int]:
         """A read-only member misses writes, so it counts only if the others lack some partition."""
@@ -202,6 +222,10 @@ class Sizes:
                 resume(False)
 
         return not self._peers.has_withdrawn and await within(self._ports, Wait(wait), SYNC_WAIT_MS, late=False)
+
+
+def _held_keys(replies: dict[int, SizesReply]) -> dict[int, object]:
+    return {member: reply.keys_by_replicas for member, reply in replies.items()}
 
 
 def _outliers(replies: dict[int, SizesReply]) -> list[int]:

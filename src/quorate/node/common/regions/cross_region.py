@@ -123,7 +123,7 @@ class CrossRegionReplication:
         # second would fetch them again.
         if may_be_paged(body):
             hedge_ms = max(hedge_ms, timeout_ms / 2)
-        members = sorted(write_replicas, key=lambda one: not peers.usable(one))
+        members = sorted(write_replicas, key=lambda one: (not peers.usable(one), one in peers.detector.demoted))
         return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
 
     def _keep_cross_region_hint(self, replica: int, transfer: Transfer) -> None:

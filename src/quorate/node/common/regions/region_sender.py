@@ -120,7 +120,7 @@ class RegionSender:
             self._send_to_first(transfer, transfer.replicas)
 
     def _send_to_first(self, transfer: Transfer, candidates: tuple[int, ...]) -> None:
-        replica = self._peers.first_usable(candidates)
+        replica = self._peers.first_usable(self._peers.demoted_last(candidates))
         if not replica:
             self._end(transfer, 0)
             return

@@ -8,7 +8,7 @@ the missed ring, because the replicas reject an old ring version. But a reply th
 from typing import Final
 
 from quorate.base.failure import Failure
-from quorate.dynamo.gossip.answers import answers
+from quorate.dynamo.gossip.answers import Answers, answers, answers_until
 from quorate.metadata.messages import StandingAsk
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
@@ -64,15 +64,20 @@ async def confirm_ring(node: NodeContext) -> Failure | None:
     ends_ms = ports.clock.monotonic_ms() + limit_ms + peers.patience_ms(view.other_numbers)
     versions = {ports.number: first} if ports.number in voters else {}
     """The ring version of each voter that has answered with version `first` or later."""
+
+    def with_versions(found: Answers) -> dict[int, int]:
+        return versions | {voter: one.confirmed[1] for voter, one in found.items() if one.confirmed[1] >= first}
+
     while not is_majority(versions) or view.version < max(versions.values()):
         asked = [voter for voter in voters if voter not in versions and peers.connected(voter)]
         if ports.clock.monotonic_ms() > ends_ms or not is_majority([*versions, *asked]):
             return NO_MAJORITY_FAILURE
         if not is_majority(versions):
-            usable = list(filter(peers.usable, asked))
-            asked = usable if is_majority([*versions, *usable]) else asked
-            found = await answers(peers, asked, StandingAsk, ASK_TIMEOUT_MS)
-            versions |= {voter: one.confirmed[1] for voter, one in found.items() if one.confirmed[1] >= first}
+            timeout_ms = ASK_TIMEOUT_MS + peers.patience_ms(asked)
+            found = await answers_until(
+                ports, peers, asked, StandingAsk, timeout_ms, lambda found: is_majority(with_versions(found))
+            )
+            versions = with_versions(found)
         ahead = [voter for voter, version in versions.items() if version > view.version]
         for voter in ahead:
             rings.ask(voter, versions[voter])

@@ -1,7 +1,7 @@
 """Collects each member's list of changed keys for a change feed, and adds keys to this node's lists when they expire.
 
-Every reachable member is asked, even in other regions. Each returns all its entries, even for partitions that it is
-still receiving. So a cursor means the same at every node and under every ring.
+Every healthy member is asked, even in other regions, and a demoted one if it is needed. Each returns all its entries,
+even for partitions that it is still receiving. So a cursor means the same at every node and under every ring.
 
 Each request also leaves a watch at the member, which sends one `FeedChanged` when its list next grows. That message
 wakes all readers of the feed on the asking node. Watches live only in memory, so readers never wait longer than
@@ -27,6 +27,7 @@ from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
+from quorate.node.common.peers.needed_members import needed_members
 from quorate.node.queries.indexes.backfill import RECORDS_PER_OPERATION
 from quorate.node.queries.indexes.cover import Layouts
 from quorate.node.queries.indexes.coverage import complete, coverage_failure
@@ -63,12 +64,10 @@ class Feeds(Component):
             return RESTORING
         grace_ms = self._node.grace.trusted_ms(request.bucket)
         is_old = self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms
-        answers = await Wait[Answers](lambda resume: self._ask_members(request, resume))
+        answers, failure = await self._ask_enough_members(request)
         if is_old and not all(one.has_all_deletes for one in answers.values() if one.status == Status.OK):
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
             return Failure("caller", f"{text}. {START_AGAIN_ADVICE}", code=Code.CURSOR_TOO_OLD)
-        layout = self._layouts.of(self._view.bucket(request.bucket), range(self._view.ring.partitions))
-        failure = coverage_failure(self._peers, layout, answers, STILL_BUILDING_TEXT)
         lists = {
             member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries), failure is not None)
             for member, answer in sorted(answers.items())
@@ -76,9 +75,21 @@ class Feeds(Component):
         }
         return lists if failure is None or (request.partial and lists) else failure
 
-    def _ask_members(self, request: FeedRequest, done: Callable[[Answers], None]) -> None:
+    async def _ask_enough_members(self, request: FeedRequest) -> tuple[Answers, Failure | None]:
+        view, peers = self._view, self._peers
+        usable = list(filter(peers.usable, view.other_numbers))
+        # A cursor that starts now needs the end of every list, or the reader would later get the earlier changes.
+        needed = needed_members(view, peers, [view.bucket(request.bucket)]) if request.limit else usable
+        for others in (needed, usable):
+            answers = await Wait[Answers](partial(self._ask_members, request, others))
+            layout = self._layouts.of(view.bucket(request.bucket), range(view.ring.partitions))
+            failure = coverage_failure(peers, layout, answers, STILL_BUILDING_TEXT)
+            if failure is None or needed == usable:
+                break
+        return answers, failure
+
+    def _ask_members(self, request: FeedRequest, others: list[int], done: Callable[[Answers], None]) -> None:
         peers, own, cursor = self._peers, self._ports.number, request.cursor
-        others = [member for member in self._view.other_numbers if peers.usable(member)]
         timeout_ms = self._node.parts.time_limits.limit_ms(request.timeout_ms) / 2
         gather = GatherOperation(peers, timeout_ms + peers.patience_ms(others), done)
         stored = self._view.bucket_epochs.live(request.bucket)
