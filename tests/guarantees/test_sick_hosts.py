@@ -65,6 +65,8 @@ def role_of(cluster, node):
     role = client.call("ROLE")[0]
     role = role.decode() if isinstance(role, bytes) else role
     assert f"role:{role}\r\n".encode() in client.call("INFO", "replication")
+    greeting = client.call("HELLO")
+    assert greeting[greeting.index(b"role") + 1] == {"master": b"master", "slave": b"replica"}[role]
     return role
 
 

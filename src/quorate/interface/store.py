@@ -256,6 +256,9 @@ class ClusterMember(Protocol):
     def reachable(self, member: int) -> bool:
         """True if `member` seems to be up. This node itself counts as up unless it is read-only or not serving."""
 
+    def is_fit_to_lead(self, member: int) -> bool:
+        """False if `member` is sick or far from the others, or has been in the last minute."""
+
     def level(self) -> int:
         """The cluster's feature level, which selects the data formats in use (`base.feature_level`)."""
 

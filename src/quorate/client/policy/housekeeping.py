@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, QuorateError, Unavailable
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.limits import RECONNECT_DELAY_MIN_MS, REPLICAS_MAX, RING_POLL_INTERVAL_MS
 from quorate.base.reply_codes import ReplyCode
 from quorate.client.policy.routing import Node, Router
@@ -21,6 +22,7 @@ from quorate.client.wire.commands import read_command, ring_command, ring_of_rep
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, failure_of
 from quorate.client.wire.ring_reply import (
     Placement,
+    avoided_of_reply,
     databases_of_reply,
     groups_of_reply,
     level_of_reply,
@@ -74,7 +76,7 @@ def learn_ring[NodeT: Node](
     for node in _ring_sources(router, seeds, to_close):
         stranger = node in to_close
         known = router.ring.version if router.ring is not None and not stranger else None
-        command = ring_command(known)
+        command = ring_command(known, router.avoided if router.level >= LEVEL_0_18 else None)
         reply = yield node, command
         if reply is None and known is not None:
             to_close += router.use_gateway(node if node is router.gateway else None)
@@ -89,6 +91,7 @@ def learn_ring[NodeT: Node](
             failures.append((node.address, AttemptFailure(FailureKind.UNAVAILABLE, str(error))))
             continue
         router.level = max(router.level, level_of_reply(reply))
+        router.avoid_members(avoided_of_reply(reply))
         if reports_slow_disk(reply):
             router.note_slow_disks()
         to_close[:] = departed + [other for other in to_close if other is not node]

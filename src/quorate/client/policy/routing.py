@@ -10,9 +10,11 @@ it (Dynamo paper, §6.4). The replica with the lowest score wins:
 - A node that refuses, drops or ignores a request is *suspected*. It gets no requests until it answers a probe, unless
   all nodes are suspected.
 - The latency of an unused node halves about once a second, so a slow node is eventually tried again.
+- The ring's reply names the members that are sick or far. Such an *avoided* node's latency does not fall below `FAR_MS`
+  while it is unused.
 
 In a `conflicts=none` bucket, the other replicas would forward to the leader, which the ring names. So it gets all
-requests, unless it is suspected or silent.
+requests, unless it is suspected, silent or avoided.
 
 Time limits depend on a node's *distance*, which is its shortest round trip so far. If that exceeds `FAR_MS`, the node's
 latency never decays below it. Such a node also starts as suspected, so that a probe connects to it before a call needs
@@ -89,6 +91,7 @@ class Node:
         self.heard_ms = 0.0
         """When the node last sent anything, in monotonic milliseconds."""
         self.suspected = False
+        self.is_avoided = False
         self.failures = 0
         """The number of consecutive failed attempts at this node."""
         self.probe_at_ms = 0.0
@@ -242,6 +245,8 @@ class Router[NodeT: Node]:
         """True if a failure suggests that the ring has changed, and should be fetched again."""
         self.level = 0
         """The cluster's feature level, or 0 if its nodes do not report it."""
+        self.avoided: list[int] = []
+        """The numbers of the avoided members, as the last ring's reply has listed them."""
         self.ring_questions = 0
         """The number of ring polls so far. It is used to start each poll at a different node."""
         self.gateway: NodeT | None = None
@@ -272,6 +277,7 @@ class Router[NodeT: Node]:
                 if (known := self.nodes.get(address)) is not None:
                     node.suspected, node.distance_ms, node.measured = known.suspected, known.distance_ms, known.measured
                     node.latency_ms = known.distance_ms if known.abroad else 0.0
+            router.avoid_members(self.avoided)
             router.regions.own = self.regions.own
             router.settle()
         if self.gateway is not None:
@@ -360,6 +366,15 @@ class Router[NodeT: Node]:
         self._build_tables(ring, by_number)
         return departed
 
+    def avoid_members(self, numbers: list[int]) -> None:
+        """Prefer all other members to these."""
+        self.avoided = numbers
+        if self._tables is not None:
+            for number, node in self._tables.by_number.items():
+                node.is_avoided = number in numbers
+                if node.is_avoided:
+                    node.latency_ms = max(node.latency_ms, float(FAR_MS))
+
     def set_buckets(self, placement: Mapping[bytes, Placement]) -> None:
         """Record where these buckets are stored (their n, regions and pinned partition). Other buckets use the
         defaults."""
@@ -398,7 +413,8 @@ class Router[NodeT: Node]:
         """
         if self._tables is not None and command.slot != NO_SLOT:
             for node in self._tables.in_leader_order(bucket, command.slot):
-                if not (node.suspected or node.abroad or node in tried or node.silent_ms > _LEADER_SILENCE_MS):
+                is_unwell = node.suspected or node.is_avoided or node.silent_ms > _LEADER_SILENCE_MS
+                if not (is_unwell or node.abroad or node in tried):
                     return node
         replicas = self.replicas(bucket, command.slot)
         if command.is_sent_once() and command.slot != NO_SLOT and replicas:
@@ -519,7 +535,8 @@ class Router[NodeT: Node]:
         for node in self.nodes.values():
             if node.samples == 0:
                 far = node.abroad or node.distance_ms >= FAR_MS
-                node.latency_ms = max(node.latency_ms / 2, node.distance_ms if far else 0.0)
+                least_ms = max(node.distance_ms if far else 0.0, float(FAR_MS) if node.is_avoided else 0.0)
+                node.latency_ms = max(node.latency_ms / 2, least_ms)
                 node.deviation_ms /= 2
             node.samples = 0
 

@@ -367,9 +367,12 @@ def bucket_command(bucket: bytes, changes: Mapping[str, Any]) -> Command:
     return Command("KV.BUCKET", encode(b"KV.BUCKET", bucket, *arguments), bytes, safety)
 
 
-def ring_command(known_version: int | None) -> Command:
-    """Build the request for the ring. With `known_version`, the node replies null unless it has a newer ring."""
+def ring_command(known_version: int | None, avoided: Sequence[int] | None = None) -> Command:
+    """Build the request for the ring. With `known_version`, the node replies null unless it has a newer ring, or other
+    members than `avoided` are to be avoided. That argument needs `LEVEL_0_18`."""
     arguments = [] if known_version is None else [b"%d" % known_version]
+    if arguments and avoided is not None:
+        arguments += [b"AVOIDED", b",".join([b"%d" % number for number in avoided])]
     return Command("KV.RING", encode(b"KV.RING", *arguments), bytes, Safety.READ, also=NoneType)
 
 

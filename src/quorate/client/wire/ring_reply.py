@@ -30,6 +30,8 @@ class RingReply(StagedRing, frozen=True):
     database_pins: dict[str, Partition] = {}
     """The partitions of the Redis databases that are stored apart from database 0."""
     has_slow_disk: bool = False
+    avoided: list[int] = []
+    """The members that are sick or far."""
     level: int = 0
     """The cluster's feature level; 0 if the node does not report it."""
 
@@ -41,6 +43,10 @@ def groups_of_reply(reply: bytes) -> dict[frozenset[int], tuple[int, ...]]:
 
 def reports_slow_disk(reply: bytes) -> bool:
     return msgspec.json.decode(reply, type=RingReply).has_slow_disk
+
+
+def avoided_of_reply(reply: bytes) -> list[int]:
+    return msgspec.json.decode(reply, type=RingReply).avoided
 
 
 def level_of_reply(reply: bytes) -> int:

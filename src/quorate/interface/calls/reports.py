@@ -8,7 +8,7 @@ from msgspec import UNSET, UnsetType
 from quorate.base.feature_level import FEATURE_LEVEL_MIN
 from quorate.base.keyspace import canonical_name
 from quorate.dynamo.ring.transition import StagedRing
-from quorate.interface.calls.arguments import BucketName, Bytes, integer
+from quorate.interface.calls.arguments import Argument, BucketName, Bytes, integer
 from quorate.interface.calls.call import AdminCall, HttpRoute
 from quorate.interface.calls.need import Need
 from quorate.interface.reports.activity import HistoryDocument, TopDocument
@@ -66,6 +66,8 @@ class RingReply(StagedRing, Admin, frozen=True, kw_only=True):
     defaults: ShownProperties | UnsetType = UNSET
     has_slow_disk: bool | UnsetType = UNSET
     """Set while the node's syncs take so long that a client should not give up an attempt at a write early."""
+    avoided: list[int] | UnsetType = UNSET
+    """The members that are sick or far, or have been in the last minute. Clients should prefer the others."""
     level: int = FEATURE_LEVEL_MIN
     """The cluster's feature level, which shows the options that every node accepts."""
 
@@ -78,11 +80,13 @@ class ShowRing(AdminCall[RingReply]):
 
 
 class ShowNewerRing(AdminCall[RingReply | None]):
-    """With a version, return null if that is current."""
+    """With a version, return null if that is current. With `AVOIDED`, the reply's `avoided` must be current too: give
+    its numbers in their order, joined by commas."""
 
-    syntax = "KV.RING version"
+    syntax = "KV.RING version [AVOIDED avoided]"
     need = Need.NOTHING
     version: Annotated[int, integer("the version", 0, (1 << 63) - 1)]
+    avoided: Annotated[bytes | None, Argument(bytes)] = None
 
 
 class EstimateStaleness(AdminCall[StalenessDocument]):

@@ -45,13 +45,14 @@ def hello(connection: RespConnection, arguments: list[bytes]) -> None:
         if name is not None:
             connection.state.name = name
         connection.state.resp3 = resp3
+        master = connection.state.lost_master() or connection.state.reported_master()
         greeting: dict[str, Any] = {
             "server": "redis",
             "version": REDIS_VERSION,
             "proto": 3 if resp3 else 2,
             "id": connection.number,
             "mode": "standalone" if connection.server.as_redis else "cluster",
-            "role": "master" if connection.state.reported_master() is None else "replica",
+            "role": "master" if master is None else "replica",
             "modules": [],
         }
         return replies.encode(greeting, resp3)

@@ -4,7 +4,7 @@ No node takes the role from a working master, because at each switch some client
 commands. If the master reports that it is not ready, or no node reaches it, the first ready node of the candidates
 follows. That node *claims* the role with the next epoch. Answers to probes spread the highest claim. For example, n1
 fails in epoch 1, and n2 claims epoch 2. When n1 returns, it probes the others before it names a master, and so names
-n2, until n2 hands the role back (`master_return`).
+n2, until n2 hands the role back (`master_return`). A master that is sick or far hands it over in the same way.
 
 Claims need neither a vote nor a disk. While nodes disagree, no data is at risk, because any node serves any key.
 """
@@ -124,7 +124,11 @@ class MasterChoice:
 
     def possible_replicas(self) -> list[Member]:
         watched = self.candidates()[: self._watched_count]
-        return [one for one in watched if one != self.master and self._store.reachable(one.number)]
+        others = [one for one in watched if one != self.master and self._store.reachable(one.number)]
+        return self._without_avoided(others)
+
+    def _without_avoided(self, members: list[Member]) -> list[Member]:
+        return [one for one in members if one == self.master or self._store.is_fit_to_lead(one.number)]
 
     def other_master(self) -> Member | None:
         """Return the working master, unless that is this node."""
@@ -167,7 +171,8 @@ class MasterChoice:
 
     def returning_master(self) -> int:
         """Return the group's preferred leader, if this node is the master in its place, it is ready, and its whole host
-        is up. Otherwise return 0. Where all databases share one group, a switch would balance nothing."""
+        is up. Otherwise return 0. Where all databases share one group, a switch would balance nothing, so only a
+        master that is sick or far makes it."""
         own = self._store.self_number()
         if self.claim.member != own or self.is_down:
             return 0
@@ -176,7 +181,9 @@ class MasterChoice:
             return 0
         host = [preferred, *(one for one in others if one.host == preferred.host)]
         is_up = all(self._store.reachable(one.number) for one in host)
-        return preferred.number if is_up and self._topology.view().spreads_databases else 0
+        view = self._topology.view()
+        is_wanted = view.spreads_databases or own in view.avoided
+        return preferred.number if is_up and is_wanted and not view.is_avoided(preferred) else 0
 
     def has_failed(self, number: int) -> bool:
         """True if a peer is unreachable, or was not ready at its last probe."""
@@ -291,7 +298,7 @@ class MasterChoice:
         self.is_down = chosen is None
         self.ready = None
         if not any(map(self._lacks_report, watched)):
-            self.ready = [one for one in watched.values() if self._is_ready(one.number)]
+            self.ready = self._without_avoided([one for one in watched.values() if self._is_ready(one.number)])
         self._on_chosen(self)
         waiting = self._waiters
         self._waiters = []

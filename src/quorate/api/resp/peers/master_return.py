@@ -1,7 +1,8 @@
 """Hands the role of Sentinel master back to a group's preferred leader, once that node's host is stable.
 
-Without this, a rolling restart would leave most databases on the host that was restarted first. The working master
-makes the switch, because only it knows when none of its clients' commands is running:
+Without this, a rolling restart would leave most databases on the host that was restarted first. A master that is sick
+or far does not wait. The working master makes the switch, because only it knows when none of its clients' commands is
+running:
 
 1. If any client listens for switches, it pauses its clients (`traffic.client_pause`). If they do not come to rest in
    time, it resumes them, and tries again later.
@@ -100,7 +101,8 @@ class MasterReturn:
         return (self.is_requested or bool(self._movable(ticks))) and self._can_pause()
 
     def _movable(self, ticks: int = _NEARLY_STABLE_TICKS) -> list[MasterChoice]:
-        return [one for one in self._choices() if one.stable_ticks >= ticks and one.returning_master()]
+        is_fit = self._store.is_fit_to_lead(self._store.self_number())
+        return [one for one in self._choices() if (one.stable_ticks >= ticks or not is_fit) and one.returning_master()]
 
     async def _return_masters(self) -> None:
         answer: list[bytes] | Failure = await steps.Wait(partial(self._store.notifications.ask, LISTENERS_QUESTION))

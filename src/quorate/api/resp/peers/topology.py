@@ -1,9 +1,9 @@
 """Presents the ring to Redis Cluster clients as ranges of slots, each with one master and no replicas.
 
 A partition's master is the first reachable member of its preference list, so clients that refresh their slots route
-around a dead node. If the bucket `default` has `conflicts=none`, the group's leader comes first. If it has
-`placement=together`, one master has all slots. Replicas are never listed, because some clients remember a node's first
-role forever.
+around a dead node. If the bucket `default` has `conflicts=none`, the group's leader comes first. A sick or far replica
+comes last. With `placement=together`, one master has all slots. Replicas are never listed, because some clients
+remember a node's first role forever.
 
 During a membership change, the view uses the ring that serves reads. With several regions, it has only the members of
 this node's region.
@@ -47,6 +47,8 @@ class View(msgspec.Struct, frozen=True):
     ranges: list[SlotRange]
     """Sorted ranges that cover all slots. Adjacent ranges have different coordinators."""
     reachable: frozenset[int]
+    avoided: frozenset[int]
+    """The members that are not fit to lead."""
     leaders: Leaders
     voters_by_database: list[Voters]
     """The replicas of each Redis database. For one that is spread, those of its first partition."""
@@ -65,7 +67,10 @@ class View(msgspec.Struct, frozen=True):
         """Return all members, in order of preference as the master that the Sentinel clients of a group see."""
         members = {member.number: member for member in self.ring.members}
         first = [members.pop(number) for number in self.leaders.in_order(voters) if number in members]
-        return first + list(members.values())
+        return [one for some in (first, members.values()) for one in sorted(some, key=self.is_avoided)]
+
+    def is_avoided(self, member: Member) -> bool:
+        return member.number in self.avoided
 
     def ranges_of(self, member: int) -> list[SlotRange]:
         return [found for found in self.ranges if found.coordinator.number == member]
@@ -76,27 +81,31 @@ class Topology:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._view_cache_key: tuple[int, BucketProperties, tuple[bool, ...]] | None = None
+        self._view_cache_key: tuple[int, BucketProperties, frozenset[int], frozenset[int]] | None = None
         self._cached_view: View | None = None
         self._cached_preference_lists: tuple[int, PreferenceLists] | None = None
         self._cached_groups: tuple[object, list[Voters]] | None = None
 
     def view(self) -> View:
-        """Return the current view. It is rebuilt only when the ring, the default bucket or reachability changes."""
+        """Return the current view. It is rebuilt only when the ring, the default bucket or a member's state changes."""
         store = self._store
         whole = read_ring(store.ring())
         ring = in_region(whole, region_of(whole, store.self_number()))
         bucket = store.bucket_properties(DEFAULT_BUCKET)
-        up = tuple([store.reachable(member.number) for member in ring.members])
-        if self._cached_view is None or self._view_cache_key != (ring.version, bucket, up):
-            reachable = frozenset(member.number for member, is_up in zip(ring.members, up, strict=True) if is_up)
+        reachable = frozenset([member.number for member in ring.members if store.reachable(member.number)])
+        avoided = frozenset(self.avoided_members())
+        if self._cached_view is None or self._view_cache_key != (ring.version, bucket, reachable, avoided):
             leaders = Leaders(whole, store.bucket_properties)
             voters = [self._voters_of(ring, name) for name in (DEFAULT_BUCKET, *BUCKETS.values())]
             spreads = bucket.pin is not None and len(set(voters)) > 1
-            ranges = self._compute_slot_ranges(ring, bucket, reachable, leaders)
-            self._cached_view = View(ring, ranges, reachable, leaders, voters, spreads)
-            self._view_cache_key = (ring.version, bucket, up)
+            ranges = self._compute_slot_ranges(ring, bucket, reachable, avoided, leaders)
+            self._cached_view = View(ring, ranges, reachable, avoided, leaders, voters, spreads)
+            self._view_cache_key = (ring.version, bucket, reachable, avoided)
         return self._cached_view
+
+    def avoided_members(self) -> list[int]:
+        """Return the members of all regions that are not fit to lead, in ascending order."""
+        return sorted([one.number for one in self._store.ring().members if not self._store.is_fit_to_lead(one.number)])
 
     def groups_by_leader(self) -> list[Voters]:
         """Return the groups of all `conflicts=none` buckets, each with its preferred leader first."""
@@ -138,7 +147,7 @@ class Topology:
         return tuple(sorted(self._preference_lists_of(ring).replicas(first, bucket.n)))
 
     def _compute_slot_ranges(
-        self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int], leaders: Leaders
+        self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int], avoided: frozenset[int], leaders: Leaders
     ) -> list[SlotRange]:
         lists = self._preference_lists_of(ring)
         members = {member.number: member for member in ring.members}
@@ -150,7 +159,7 @@ class Topology:
             replicas = preference.replicas
             if bucket.uses_consensus:
                 replicas = leaders.in_order(tuple(sorted(replicas)))
-            candidates = replicas + preference.fallbacks
+            candidates = (*sorted(replicas, key=avoided.__contains__), *preference.fallbacks)
             number = next((member for member in candidates if member in reachable), candidates[0])
             first = partition * slots_each
             if ranges and ranges[-1].coordinator.number == number:
@@ -158,7 +167,7 @@ class Topology:
             ranges.append(SlotRange(first, (partition + 1) * slots_each - 1, members[number]))
         if bucket.uses_consensus and bucket.pin is None:
             last = lists.replicas(ring.partitions - 1, bucket.n)
-            _list_standbys(ranges, [members[number] for number in last if number in reachable])
+            _list_standbys(ranges, [members[number] for number in last if number in reachable - avoided])
         return ranges
 
 

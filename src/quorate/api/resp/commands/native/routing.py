@@ -12,6 +12,7 @@ from quorate.api.resp.call import ClientCall
 from quorate.api.resp.command import CONNECTION, USUAL_ARGUMENTS_MAX, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
+from quorate.api.resp.peers.topology import Topology
 from quorate.base.databases import BUCKETS
 from quorate.base.errors import CallerError
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -41,7 +42,9 @@ def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
 
 @serves(ShowNewerRing)
 async def _show_newer_ring(call: ShowNewerRing, caller: Caller) -> RingReply | None:
-    return _describe_ring(caller) if caller.store.ring().version > call.version else None
+    version, avoided = caller.store.ring().version, _topology_of(caller).avoided_members()
+    knows_avoided = call.avoided in (None, b",".join([b"%d" % number for number in avoided]))
+    return None if version < call.version or (version == call.version and knows_avoided) else _describe_ring(caller)
 
 
 @serves(ShowRing)
@@ -49,9 +52,13 @@ async def _show_ring(call: ShowRing, caller: Caller) -> RingReply:
     return _describe_ring(caller)
 
 
-def _describe_ring(caller: Caller) -> RingReply:
+def _topology_of(caller: Caller) -> Topology:
     assert isinstance(caller.session, ClientCall), "these calls have no route"
-    store = caller.store
+    return caller.session.server.topology
+
+
+def _describe_ring(caller: Caller) -> RingReply:
+    store, topology = caller.store, _topology_of(caller)
     ring, defaults = store.ring(), store.bucket_properties(DEFAULTS)
     pins = {name.decode(): store.bucket_properties(name).pin for name in BUCKETS.values()}
     affects_routing = ring.further or defaults.placement or defaults.uses_consensus
@@ -59,7 +66,8 @@ def _describe_ring(caller: Caller) -> RingReply:
         **asdict(ring),
         default_n=defaults.n,
         level=store.level(),
-        groups=caller.session.server.topology.groups_by_leader() or UNSET,
+        groups=topology.groups_by_leader() or UNSET,
+        avoided=topology.avoided_members() or UNSET,
         database_pins={name: pin for name, pin in pins.items() if pin is not None and pin != defaults.pin} or UNSET,
         defaults=show_properties(defaults, defaults) if affects_routing else UNSET,
         has_slow_disk=store.durability.sync_ms() >= _SLOW_SYNC_MS or UNSET,
