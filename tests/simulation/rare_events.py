@@ -379,3 +379,12 @@ def a_cache_evicts_keys_by_their_use():
     cluster = RedisCluster(as_redis=True)
     assert cluster.call(1, "CONFIG SET maxmemory 200k maxmemory-policy allkeys-lru") == b"OK"
     cluster.world.run(3_000)
+
+
+@event
+def all_links_become_longer():
+    cluster = SmallCluster()
+    cluster.delay_ms.update(dict.fromkeys(cluster.nodes, 50))
+    assert cluster.put(1, b"k", b"v").done
+    cluster.world.run(3_000)
+    assert len(cluster.nodes[1].peers.detector.distant) == 2
