@@ -71,6 +71,12 @@ def java_command(folder: Path) -> list[str]:
     return ["java", "-XX:TieredStopAtLevel=1", "-cp", java_class_path(folder)]
 
 
+def run_checked(*command: str | Path, folder: Path | None = None) -> None:
+    """Run a command, which must succeed."""
+    done = _run_command(*command, folder=folder)
+    assert done.returncode == 0, done.stdout
+
+
 def _run_installer(installer: str, *command: str) -> None:
     if installer not in _unreachable:
         done = _run_command(*command)
@@ -81,7 +87,13 @@ def _run_installer(installer: str, *command: str) -> None:
     assert done.returncode == 0, done.stdout
 
 
-def _run_command(*command: str) -> subprocess.CompletedProcess[str]:
+def _run_command(*command: str | Path, folder: Path | None = None) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=_TIMEOUT_S, check=False
+        command,
+        cwd=folder,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=_TIMEOUT_S,
+        check=False,
     )

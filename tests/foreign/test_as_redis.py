@@ -4,19 +4,19 @@ Each program in `as_redis/` gets the three ports, and exits with 0 if all its ch
 """
 
 import shutil
-import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.foreign.installing import install_packages, java_class_path, java_command
+from tests.foreign.installing import install_packages, java_class_path, java_command, run_checked
 from tests.support.processes.local_clusters import ports_of, three_nodes
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
 PROGRAMS = Path(__file__).parent / "as_redis"
-TIMEOUT_S = 250
+run_command = partial(run_checked, folder=PROGRAMS)
 SOCKET_IO = (
     "@socket.io/redis-adapter@8.3.0 @socket.io/redis-streams-adapter@0.3.1 socket.io@4.8.4 socket.io-client@4.8.4 "
     "redis@6.4.0"
@@ -39,11 +39,6 @@ LANGCHAIN_PACKAGES = (
 def ports() -> Iterator[list[str]]:
     with three_nodes(as_redis=True) as cluster:
         yield list(map(str, ports_of(cluster)))
-
-
-def run_command(*command: str | Path, folder: Path = PROGRAMS) -> None:
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.needs("npm")

@@ -262,7 +262,8 @@ def openapi_facts(document: dict[str, Any]) -> Facts:
         for name, inner in part.get("properties", {}).items() if depth < 6 else ():
             yield name, PRESENT
             yield from prefix_facts(name, fields(inner, depth + 1))
-        for inner in (part.get("schema"), part.get("items"), *part.get("anyOf", ()), *part.get("content", {}).values()):
+        alternatives = (*part.get("anyOf", ()), *part.get("oneOf", ()))
+        for inner in (part.get("schema"), part.get("items"), *alternatives, *part.get("content", {}).values()):
             if inner:
                 yield from fields(inner, depth)
 

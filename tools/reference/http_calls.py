@@ -36,6 +36,22 @@ A put gets 412 in these cases. Read the key again, and repeat your change:
 To put a collection back, keep its `content_type`. A put's document can have twice the size of the largest value, which
 always suffices for `base64`.
 """
+_GENERATORS: Final = """
+## Generate a client
+
+These generators make working clients from `/openapi.json`. Give the client a node's URL, and use `getSiblings` and
+`putSiblings` for values.
+
+| language | command |
+|---|---|
+| Go | `oapi-codegen -generate types,client -package api openapi.json` |
+| Java | `openapi-generator-cli generate -g java -i openapi.json` |
+| Python | `openapi-python-client generate --path openapi.json` |
+| TypeScript | `openapi-typescript openapi.json -o api.d.ts`, for `openapi-fetch` |
+
+Java's default library, `okhttp-gson`, reads the numbers in `json` as doubles. Its `native` library keeps integers, but
+its `putCell` sends the name of a file instead of the contents: use `runCommands` there.
+"""
 _CHANGES: Final = """
 ## Change the cluster
 
@@ -60,6 +76,7 @@ def page() -> str:
         "[HTTP](../build/http.md) has examples, and `GET /openapi.json` has every parameter and document.",
         table(("call", "purpose"), [(f"`{route.method} {route.path}`", route.summary) for route in ROUTES]),
         _KEY_DOCUMENT,
+        _GENERATORS,
         _CHANGES,
         _ERRORS,
         table(

@@ -9,9 +9,11 @@ import msgspec
 
 from quorate import __version__
 from quorate.api.http.call import ALONE_HEADER, JSON_TYPE
+from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT
 from quorate.api.http.parameters import Parameter
 from quorate.api.http.problems import PROBLEM_TYPE, ProblemDocument
-from quorate.api.http.routing import Answer, Route
+from quorate.api.http.routing import Answer, Body, Route
+from quorate.api.http.schemas import portable
 from quorate.data.rights import Need
 
 Document = dict[str, Any]
@@ -40,6 +42,9 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Location": ("The path of the new key, or the target of the redirect.", {"type": "string"}),
     "Allow": ("The allowed methods.", {"type": "string"}),
 }
+_OBJECT = {"type": "object", "additionalProperties": True}
+_TEXT = {"type": "string"}
+_BYTES = {"type": "string", "format": "binary"}
 _REQUEST_ID_HEADER = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
 
@@ -82,7 +87,8 @@ def _build_schemas(routes: tuple[Route, ...]) -> tuple[dict[Any, Document], Docu
             kinds.append(route.body.document)
     kinds = list(dict.fromkeys(kinds))
     schemas, components = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
-    return dict(zip(kinds, schemas, strict=True)), dict(components)
+    by_kind = {kind: portable(schema) for kind, schema in zip(kinds, schemas, strict=True)}
+    return by_kind, {name: portable(schema) for name, schema in components.items()}
 
 
 def _describe_operation(route: Route, answers: list[Answer], schemas: dict[Any, Document]) -> Document:
@@ -96,13 +102,22 @@ def _describe_operation(route: Route, answers: list[Answer], schemas: dict[Any, 
     if route.open:
         operation["security"] = []
     if route.body is not None:
-        document = route.body.document
-        media = "*/*" if document is None else JSON_TYPE
-        schema = {} if document is None else {"schema": schemas[document]}
-        operation["requestBody"] = {
-            "description": route.body.description, "required": document is not None, "content": {media: schema}
-        }  # fmt: skip
+        operation["requestBody"] = _describe_body(route.body, schemas)
     return operation
+
+
+def _describe_body(body: Body, schemas: dict[Any, Document]) -> Document:
+    if body.document is not None:
+        content = {JSON_TYPE: {"schema": schemas[body.document]}}
+    else:
+        content = {JSON_TYPE: {"schema": _OBJECT}} if body.offers_json else {}
+        content |= _describe_media(CONTENT_TYPE_DEFAULT)
+    return {"description": body.description, "required": body.document is not None, "content": content}
+
+
+def _describe_media(*types: str) -> Document:
+    """Describe bodies that are not JSON documents."""
+    return {media: {"schema": _TEXT if media.startswith("text/") else _BYTES} for media in types}
 
 
 def _describe_head_operation(operation: Document) -> Document:
@@ -120,7 +135,7 @@ def _describe_parameter(parameter: Parameter) -> Document:
         "in": parameter.place,
         "description": parameter.description,
         "required": parameter.place == "path",
-        "schema": parameter.schema,
+        "schema": portable(parameter.schema),
     }
     if parameter.example:
         found["example"] = parameter.example
@@ -134,7 +149,8 @@ def _describe_response(route: Route, answer: Answer, schemas: dict[Any, Document
         description, schema = _RESPONSE_HEADERS[name]
         headers[name] = {"description": description, "schema": schema, "required": name in answer.headers}
     found: Document = {"description": answer.description, "headers": headers}
-    content: Document = {media: {} for media in answer.media}
+    # Generators need a concrete type for a stored value, which can have any.
+    content = _describe_media(*[CONTENT_TYPE_DEFAULT] * ("*/*" in answer.media), *answer.media)
     if answer.document is not None:
         media = PROBLEM_TYPE if answer.document is ProblemDocument else JSON_TYPE
         content[media] = {"schema": schemas[answer.document]}

@@ -116,7 +116,7 @@ _PAGE_OPTIONS = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
 _CHANGE_ANSWERS = (Answer(204, "Done."), _WRONG_TYPE)
 _SUM_ANSWERS = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
 _INDEXES_ANSWER = Answer(200, "The bucket's indexes and change feed.", IndexesDocument)
-_VALUE_BODY = Body("The value. It can have any Content-Type, which is kept with it.")
+_VALUE_BODY = Body("The value. It can have any Content-Type, which is kept with it.", offers_json=True)
 _NUMBER_BODY = Body("A number.", float)
 _PROPERTIES_BODY = Body("The properties that change.", buckets.BucketChanges)
 _ASSET_ANSWERS = (

@@ -35,6 +35,8 @@ class Body(msgspec.Struct, frozen=True):
     description: str
     document: Any = None
     """The type of the JSON document, or None if the body can be any bytes."""
+    offers_json: bool = False
+    """True if OpenAPI lists a JSON object before those bytes. A Java client can send only the first of the two."""
 
 
 class Route(msgspec.Struct, frozen=True, dict=True):

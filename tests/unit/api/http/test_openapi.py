@@ -61,6 +61,14 @@ def test_every_response_has_a_description() -> None:
                     assert list(answer["content"]) == ["application/problem+json"]
 
 
+def test_every_body_has_a_schema() -> None:
+    """A generated client cannot send or return a body without one."""
+    for item in fetch_openapi_document()["paths"].values():
+        for operation in item.values():
+            for part in (operation.get("requestBody", {}), *operation["responses"].values()):
+                assert all(media.get("schema") for media in part.get("content", {}).values()), operation["operationId"]
+
+
 def test_the_router_has_every_required_route_and_refuses_other_methods() -> None:
     router = Router(ROUTES)
     promised = {
