@@ -43,7 +43,7 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Allow": ("The allowed methods.", {"type": "string"}),
 }
 _OBJECT = {"type": "object", "additionalProperties": True}
-_TEXT = {"type": "string"}
+_SCHEMA_BY_MAIN_TYPE = {"text": {"type": "string"}, "*": {"description": "The value, with its own content type."}}
 _BYTES = {"type": "string", "format": "binary"}
 _REQUEST_ID_HEADER = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
@@ -117,7 +117,7 @@ def _describe_body(body: Body, schemas: dict[Any, Document]) -> Document:
 
 def _describe_media(*types: str) -> Document:
     """Describe bodies that are not JSON documents."""
-    return {media: {"schema": _TEXT if media.startswith("text/") else _BYTES} for media in types}
+    return {media: {"schema": _SCHEMA_BY_MAIN_TYPE.get(media.partition("/")[0], _BYTES)} for media in types}
 
 
 def _describe_head_operation(operation: Document) -> Document:
