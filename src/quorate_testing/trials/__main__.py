@@ -77,7 +77,7 @@ def _parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--clients", type=int, default=CLIENTS_DEFAULT, help=f"[{CLIENTS_DEFAULT}]")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the report to this file")
-    group = parser.add_argument_group("one-fault, each-host and dead-hosts")
+    group = parser.add_argument_group("one-fault, each-host, dead-hosts and sick-host")
     group.add_argument("--workers", type=int, nargs="+", default=SHAPES[0], help="the workers of each host [2 2 2]")
     group.add_argument("--as-redis", action="store_true", help="start the hosts with --as-redis")
     group.add_argument("--minutes", type=float, default=0.0, help="inject faults for this long, instead of --cycles")
@@ -124,6 +124,8 @@ def _show_report(out: Console, report: Report) -> None:
             f"{report.changes} batches on disks; {report.unfinished} in flight at a kill, {report.dropped} not stored"
         )
         out.print(f"  {text}", markup=False)
+    for sickness, text in report.latencies.items():
+        out.print(f"  {sickness}: {text}", markup=False)
     for reason in report.skipped:
         out.print(f"  skipped: {reason}", markup=False)
     for violation in report.violations[:VIOLATIONS_SHOWN]:

@@ -49,18 +49,22 @@ class Host:
         ip = network.address(number)[0]
         return Host(f"h{number}", ip, self.workers, command, self._data.parent, self._environment)
 
-    async def run(self, *words: str) -> str:
-        """Send a `quorate` command to this host, and return its output. Raises `LaunchError` if it fails."""
-        command = [*_QUORATE, *words, "--node", f"{self.ip}:7401"]
+    async def call(self, *words: str, has_node: bool = True) -> subprocess.CompletedProcess[str]:
+        """Send a `quorate` command to this host. Raises `LaunchError` if it does not finish."""
+        command = [*_QUORATE, *words, *(("--node", f"{self.ip}:7401") if has_node else ())]
         try:
-            done = await asyncio.to_thread(
+            return await asyncio.to_thread(
                 subprocess.run, command, capture_output=True, text=True, env=self._environment, timeout=RECOVERY_S
             )
         except subprocess.TimeoutExpired:
             raise LaunchError(f"`quorate {' '.join(words)}` did not finish") from None
+
+    async def run(self, *words: str) -> str:
+        """Like `call`, but return the command's output, and raise `LaunchError` if it fails."""
+        done = await self.call(*words)
         if done.returncode:
             raise LaunchError(f"`quorate {' '.join(words)}` failed: {done.stderr}")
-        return str(done.stdout)
+        return done.stdout
 
     def start(self, *options: str) -> None:
         """`options` override those of the host's usual command."""
@@ -112,12 +116,12 @@ class Host:
         assert self._process is not None
         ends_s = time.monotonic() + RECOVERY_S
         for port in (*range(7501, 7501 + self.workers), 7500):
-            while not await self._is_ready(port):
+            while not await self.is_ready(port):
                 if self._process.poll() is not None or time.monotonic() > ends_s:
                     raise LaunchError(f"{self.name} did not become ready; see its log")
                 await asyncio.sleep(_POLL_S)
 
-    async def _is_ready(self, port: int) -> bool:
+    async def is_ready(self, port: int) -> bool:
         with suppress(OSError):
             async with asyncio.timeout(5):
                 reader, writer = await asyncio.open_connection(self.ip, port)

@@ -34,6 +34,7 @@ from quorate_testing.trials.namespaces import Namespaces, namespaces
 from quorate_testing.trials.nemesis import LOST_HOST, NEMESES, FaultTarget
 from quorate_testing.trials.one_fault import OneFaultTrial, real_redis
 from quorate_testing.trials.registers import RegisterLoad
+from quorate_testing.trials.sick_hosts import SICKNESSES, SickHostTrial, Sickness
 from quorate_testing.trials.transactions import TransactionTrial
 from quorate_testing.trials.verdict import check_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT, Workload
@@ -42,7 +43,8 @@ TRANSACTIONS: Final = "transactions"
 ONE_FAULT: Final = "one-fault"
 EACH_HOST: Final = "each-host"
 DEAD_HOSTS: Final = "dead-hosts"
-TRIALS: Final = (*NEMESES, TRANSACTIONS, ONE_FAULT, EACH_HOST, DEAD_HOSTS)
+SICK_HOST: Final = "sick-host"
+TRIALS: Final = (*NEMESES, TRANSACTIONS, ONE_FAULT, EACH_HOST, DEAD_HOSTS, SICK_HOST)
 CYCLES_DEFAULT: Final = 20
 CYCLES_MAX: Final = 10_000
 
@@ -58,7 +60,7 @@ class Options(msgspec.Struct, frozen=True):
     tamper: Callable[[RealCluster], None] = lambda cluster: None
     """Called after all nodes have exited, before the checks."""
     shape: tuple[int, ...] = SHAPES[0]
-    """The workers of each host. This and the following options apply only to trials with the one-fault check."""
+    """The workers of each host. This and the following options apply only to trials with whole hosts."""
     as_redis: bool = False
     minutes: float = 0.0
     """If set, it replaces `cycles`."""
@@ -82,6 +84,8 @@ class Report(msgspec.Struct):
     """Number of the `unfinished` batches that were not stored."""
     registers: dict[str, int] = {}
     """Number of `conflicts=none` keys with each verdict on linearizability."""
+    latencies: dict[str, str] = {}
+    """The latency at the healthy hosts, for each sickness."""
     violations: list[Violation] = []
     skipped: list[str] = []
     """The parts that were not possible on this machine, with reasons. A trial that was skipped entirely has no
@@ -131,6 +135,7 @@ async def run_trial(options: Options, say: OnProgress = lambda what, cycles: Non
                 ONE_FAULT: _run_one_fault_trial,
                 DEAD_HOSTS: _run_one_fault_trial,
                 EACH_HOST: _run_one_fault_trial,
+                SICK_HOST: _run_sick_host_trial,
             }
             await special.get(options.trial, _run_in_environment)(ground, folder, options, report, say)
     except Skipped as reason:
@@ -242,6 +247,24 @@ async def _run_one_fault_trial(
                 report.operations = dict(sorted(trial.clients.counts.items()))
                 report.faults = dict(sorted(trial.faults.items()))
                 report.violations += trial.clients.violations
+
+
+async def _run_sick_host_trial(
+    ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress
+) -> None:
+    def on_done(sickness: Sickness) -> None:
+        report.cycles += 1
+        report.faults[sickness.name] = report.faults.get(sickness.name, 0) + 1
+        say("under faults", report.cycles)
+
+    sicknesses = [SICKNESSES[(options.seed + cycle) % len(SICKNESSES)] for cycle in range(options.cycles)]
+    with namespaces(len(options.shape), delays=not all(one.disk_fault for one in sicknesses)) as network:
+        trial = SickHostTrial(folder, network, options.shape, options.as_redis)
+        try:
+            await trial.run(sicknesses, on_done)
+        finally:
+            report.latencies = trial.latencies
+            report.violations += trial.violations
 
 
 def _no_launcher(_number: int) -> Sequence[str]:

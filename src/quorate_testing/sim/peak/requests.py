@@ -19,7 +19,7 @@ TABLE: Final = "visits"
 FIXED_KEYS: Final = 200
 FIXED_VALUE: Final = "sixteen-letters!"
 SHARED_COUNTERS: Final = 8
-_SIGNATURE: Final = (
+SIGNATURE: Final = (
     "AWS4-HMAC-SHA256 Credential=any/20250615/local/dynamodb/aws4_request, SignedHeaders=host, Signature=0"
 )
 """A cluster without a password accepts any signature."""
@@ -77,7 +77,7 @@ def _outcome_of(reply: object) -> str | None:
 
 def dynamodb_request(operation: str, document: dict[str, Any], fields: str = "") -> Message:
     fields += f"X-Amz-Target: DynamoDB_20120810.{operation}\r\nContent-Type: application/x-amz-json-1.0\r\n"
-    fields += f"Authorization: {_SIGNATURE}\r\n"
+    fields += f"Authorization: {SIGNATURE}\r\n"
     return http_request("POST", "/", json.dumps({"TableName": TABLE, **document}), fields)
 
 
