@@ -11,7 +11,7 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.one_fault.wrong_clocks import STALE_READ_CHECK, TIME_CHECK
 
-_OPTIONS: Final = SimOptions(workload="clocks", seconds=15)
+_OPTIONS: Final = SimOptions(workload="clocks", seconds=15, durability="os")
 _WHY: Final = "only this workload compares answers with the true time, and stops all clocks of a host"
 
 

@@ -7,7 +7,7 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.one_fault.last_host import COPIES_CHECK
 
-_CUTS = SimOptions(workload="last-host", seconds=8, faults=("isolate", "kill"))
+_CUTS = SimOptions(workload="last-host", seconds=8, faults=("isolate", "kill"), durability="os")
 _WHY = "only there does a bucket accept writes alone"
 
 

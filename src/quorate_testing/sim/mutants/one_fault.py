@@ -17,9 +17,9 @@ from quorate_testing.sim.one_fault import claims
 from quorate_testing.sim.one_fault.clients import CHECK_NAME
 from quorate_testing.sim.one_fault.sick_hosts import FAR_HOST, FLAPPING_HOST, IN_TIME_CHECK, STEADY_LEAD_CHECK
 
-_PAUSES = SimOptions(workload="one-fault", seconds=20, faults=("pause",))
-_CUTS = SimOptions(workload="one-fault", seconds=20, faults=("isolate",))
-_LOSSES = SimOptions(workload="one-fault", seconds=10, faults=("loss",))
+_PAUSES = SimOptions(workload="one-fault", seconds=20, faults=("pause",), durability="os")
+_CUTS = SimOptions(workload="one-fault", seconds=20, faults=("isolate",), durability="os")
+_LOSSES = SimOptions(workload="one-fault", seconds=10, faults=("loss",), durability="os")
 _RACES = SimOptions(workload="claims", seconds=20, faults=("pause", "loss", "flap"))
 _FAR_HOST = SimOptions(workload="sick-host", seconds=2, faults=(FAR_HOST,))
 _FLAPPING_HOST = SimOptions(workload="sick-host", seconds=2, faults=(FLAPPING_HOST,))

@@ -27,9 +27,9 @@ HEALTHY: Final = SimOptions(workload="one-key", seconds=3, nodes=3, regions=1, f
 FAULTY: Final = SimOptions(workload="one-key", seconds=6)
 PARTITIONED: Final = SimOptions(workload="one-key", seconds=5, nodes=5, regions=1, faults=("partition",))
 WHY_THESE_OPTIONS: Final = "only this workload races key transactions"
-LOCKS: Final = SimOptions(workload="locks", seconds=4, faults=("pause", "loss", "flap"))
+LOCKS: Final = SimOptions(workload="locks", seconds=4, faults=("pause", "loss", "flap"), durability="os")
 WHY_LOCKS: Final = "only this workload races for always-writable locks"
-SIDES: Final = SimOptions(workload="sides", seconds=6, nodes=5)
+SIDES: Final = SimOptions(workload="sides", seconds=6, nodes=5, durability="os")
 WHY_SIDES: Final = "only this workload knows which requests a side must accept and refuse"
 
 
