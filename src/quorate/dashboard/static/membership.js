@@ -2,7 +2,7 @@
 
 import { get, send } from "./api.js";
 import { perform } from "./confirm.js";
-import { byId, fact, h, number, prose, show, size, sum, table } from "./dom.js";
+import { byId, counted, fact, h, number, prose, show, size, sum, table } from "./dom.js";
 import { byHost, hostRows, hostState, namesText } from "./hosts.js";
 import { regionCell, several } from "./regions.js";
 import { jobTable } from "./tasks.js";
@@ -34,7 +34,7 @@ const propose = (question, kind, change) =>
 function movesOf(plan) {
   if (plan.partitions_moved === undefined) return [];
   const copied = plan.bytes_unknown ? "of unknown size" : `about ${size(plan.bytes)}`;
-  const flows = [...flowsByHost(plan)].map(([ends, count]) => h("li", {}, `${ends}: ${number(count)} partitions`));
+  const flows = [...flowsByHost(plan)].map(([ends, count]) => h("li", {}, `${ends}: ${counted(count, "partition")}`));
   return [
     h(
       "dl",

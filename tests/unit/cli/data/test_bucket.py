@@ -166,6 +166,15 @@ def test_bucket_set_waits_for_another_change_in_progress_but_fails_on_invalid_in
 
 
 @pytest.mark.parametrize(
+    ("code", "option"), [(ReplyCode.WRITES_AT_RISK, "--force"), (ReplyCode.STILL_RUNNING, "--even-if-running")]
+)
+def test_a_refusal_names_the_option_that_overrides_it(cluster, capfd, code, option) -> None:
+    cluster.property_replies = [f"refused; code={code}"]
+    assert run_bucket_command(cluster, "show", "carts") == 1
+    assert option in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
     "arguments", [["set", "carts"], ["set", "carts", "n"], ["show"], ["show", "carts", "--defaults"], ["set", "n=3"]]
 )
 def test_wrong_usage_is_refused_before_any_request(cluster: ScriptedBuckets, arguments: list[str]) -> None:
