@@ -71,6 +71,7 @@ COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "backup": ("recovery.backup", "Back up the running cluster, and list and verify backups."),
         "restore": ("recovery.restore", "Load a backup into a cluster."),
         "diff": ("recovery.keys.diff", "Show which keys have changed since a backup, or between two times."),
+        "history": ("recovery.keys.history", "List the versions of a key, with their times and values."),
         "repair": ("recovery.maintenance", "Verify and compare all replicas, and repair differences."),
         "compact": ("recovery.maintenance", "Free the disk space of deleted and replaced values."),
         "detach": ("recovery.detach", "Turn copies of all nodes into a separate cluster."),

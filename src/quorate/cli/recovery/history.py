@@ -249,7 +249,7 @@ def verified_moment(
     wanted = None if to == "latest" else parse_second(to, clock.now_s())
     if wanted is not None and (notice := second_zone_notice(to, wanted)):
         show_message(notice, err=True)
-    _fetch_recent_changes(place, cluster, wanted)
+    fetch_recent_changes(place, cluster, wanted)
     catalog = read_catalog(place)
     if catalog is None:
         raise NotFound(f"there is no history in {place}. `quorate backup --history` begins one. Leave out --to")
@@ -316,7 +316,7 @@ def _refusal(place: Path | ObjectStore, backup: Backup, nearest: str) -> Quorate
     return CallerError(f"the history is damaged, so {backup.moment} may lack acknowledged writes{remedy}. {nearest}")
 
 
-def _fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: int | None) -> None:
+def fetch_recent_changes(place: Path | ObjectStore, cluster: Cluster, wanted: int | None) -> None:
     """If the target cluster itself keeps this history, have it upload the seconds that are still on its disks."""
     history, next_s = current_history(place, cluster), _next_second(cluster)
     second = next_s if wanted is None else wanted

@@ -2,13 +2,16 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from quorate.base.keyspace import BATCH_KEY_PREFIX, split_storage_key
+from quorate.base.limits import MIB
+from quorate.cli.output.plain_values import LARGE_COLLECTION, plain_values
 from quorate.data.ttls import BUCKET
 from quorate.data.typed.key_states import KeyState, StateBuilder
+from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.kinds import has_blind_flag, kind_of, with_blind_flag
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
@@ -20,7 +23,11 @@ from quorate.values.collections.members import Members, PagedMembers
 from quorate.values.consensus.record_types import NO_BALLOT
 from quorate.values.consensus.records import encode_consensus_record, trace_in
 from quorate.values.expiry.key_epochs import has_live_value
+from quorate.values.pages.layout import paged_in
+from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import get_result, record_of
+
+_COLLECTION_BYTES_SHOWN_MAX: Final = 4 * MIB
 
 
 def began_ms(backup: Backup) -> int:
@@ -38,6 +45,23 @@ class SavedKey(NamedTuple):
 
 
 ABSENT: Final = SavedKey(get_result(None, 0, 0), Members(), KeyState(0, BUCKET, b""), False, False)
+
+
+def members_of(found: GetResult, pages: PageSet) -> Members:
+    collection = found.collection
+    if collection is not None and collection.is_paged:
+        return PagedMembers(pages, collection)
+    return Members(() if collection is None else collection.elements)
+
+
+def shown_value(found: GetResult, members: Members, is_item: bool) -> Any:
+    """Return a key's value as plain JSON, or None if it has none."""
+    collection = found.collection
+    if collection is not None and collection.is_paged:
+        if paged_in(collection.elements[0]).size_bytes > _COLLECTION_BYTES_SHOWN_MAX or not len(members):
+            return LARGE_COLLECTION
+        found = replace(found, collection=replace(collection, elements=tuple(members.each())))
+    return plain_values([(one.value, one.content_type) for one in siblings_of(found)], is_item)
 
 
 class SavedBucket:
@@ -69,10 +93,7 @@ class SavedBucket:
         record = decode_record(body)
         current = get_result(record, 0, self._now_ms())  # Like the cluster, leave out expired fields and siblings.
         found = current if current.found else get_result(record, 0, self._began_ms)
-        collection, builder = found.collection, StateBuilder(found)
-        members = Members(() if collection is None else collection.elements)
-        if collection is not None and collection.is_paged:
-            members = PagedMembers(self.reader.page_set, collection)
+        members, builder = members_of(found, self.reader.page_set), StateBuilder(found)
         for begin in range(0, len(members), members.chunk_members()):
             builder.add(members.slice(begin, begin + members.chunk_members()))
         is_traced = bool(trace_in(body)) or self._bucket in self._backup.untraced

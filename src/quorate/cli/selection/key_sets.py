@@ -18,14 +18,15 @@ def in_batches[T](items: Iterable[T]) -> Iterator[list[T]]:
 
 
 @contextmanager
-def temporary_table(definition: str) -> Iterator[sqlite3.Connection]:
-    """Yield a database with this one table. Raises `CallerError` if its file cannot be written."""
+def temporary_table(*definitions: str) -> Iterator[sqlite3.Connection]:
+    """Yield a database with these tables. Raises `CallerError` if its file cannot be written."""
     try:
         with closing(sqlite3.connect("")) as database:
-            database.execute(f"CREATE TABLE {definition} WITHOUT ROWID")
+            for definition in definitions:
+                database.execute(f"CREATE TABLE {definition} WITHOUT ROWID")
             yield database
     except sqlite3.Error as error:
-        raise CallerError(f"cannot store the list of keys: {error}. Set TMPDIR to a larger folder") from None
+        raise CallerError(f"cannot store the keys in a temporary file: {error}. Set TMPDIR to a larger folder") from None
 
 
 class KeySet:

@@ -174,6 +174,10 @@ class BackupReader:
         """Yield the encoded pages of the record that `records` has just yielded, children first."""
         return self._stored_pages.pages_under(self._pages, roots_in(body))
 
+    def find_page(self, key: bytes, page: bytes) -> bytes | None:
+        """Return an encoded page of the collection with this storage key, if any part has it."""
+        return self._stored_pages.find_page(key, page)
+
     @property
     def page_set(self) -> PageSet:
         """The pages of the large collection that `records` has just yielded."""
@@ -300,6 +304,16 @@ def _read_page_log(snapshot: Snapshot, key: bytes) -> PageLog:
     return log
 
 
+def page_set_of(key: bytes, find_page: Callable[[bytes, bytes], bytes | None]) -> PageSet:
+    """Return the pages of the collection `key`. `find_page` takes that key and a page's id."""
+
+    def rows(page: bytes) -> Rows | None:
+        encoded = find_page(key, page)
+        return None if encoded is None else rows_in(encoded)
+
+    return PageSet(key, rows)
+
+
 class BackupPages:
     """Looks up the pages of large collections. Pages are immutable, so any part's intact copy will do."""
 
@@ -310,14 +324,9 @@ class BackupPages:
 
     def of(self, key: bytes) -> PageSet:
         """Return a `PageSet` that loads the pages of the collection `key` from the backup."""
+        return page_set_of(key, self.find_page)
 
-        def rows(page: bytes) -> Rows | None:
-            encoded = self._find_encoded_page(key, page)
-            return None if encoded is None else rows_in(encoded)
-
-        return PageSet(key, rows)
-
-    def _find_encoded_page(self, key: bytes, page: bytes) -> bytes | None:
+    def find_page(self, key: bytes, page: bytes) -> bytes | None:
         return self._find_stored_page(key, page) or self._logged_page(key, page)
 
     def _logged_page(self, key: bytes, page: bytes) -> bytes | None:
@@ -341,7 +350,7 @@ class BackupPages:
     def pages_under(self, pages: PageSet, roots: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the encoded pages of the trees under `roots`, children first. Raises `PagesMissing`."""
         for root in roots:
-            encoded = pages.made[root].encoded if root in pages.made else self._find_encoded_page(pages.key, root)
+            encoded = pages.made[root].encoded if root in pages.made else self.find_page(pages.key, root)
             if encoded is None:
                 raise PagesMissing(pages, [root])
             yield from self.pages_under(pages, children_in(encoded))

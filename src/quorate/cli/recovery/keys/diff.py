@@ -2,14 +2,13 @@
 
 from collections import Counter
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import click
-from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import canonical_name
-from quorate.base.limits import MIB, REQUEST_TIMEOUT_MAX_MS
+from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.base.plain_text import keys_text, printable_line
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import write_bytes
@@ -26,16 +25,12 @@ from quorate.cli.output.plain_values import (
 from quorate.cli.recovery.key_file import key_file_option, read_keys
 from quorate.cli.recovery.keys.comparison import KeyChange, KeyComparison, buckets_to_read
 from quorate.cli.recovery.keys.rules import Reason
-from quorate.cli.recovery.saved_keys import SavedKey
+from quorate.cli.recovery.saved_keys import shown_value
 from quorate.cli.recovery.sources import Destination, source_options
 from quorate.cli.selection.key_selection import BucketKeys, parse_selection
 from quorate.cli.selection.options import KeyOptions, key_options
 from quorate.data.typed.key_states import KeyState
-from quorate.data.typed.typed_values import siblings_of
 from quorate.server.backups.object_store import ObjectStore
-from quorate.values.pages.layout import paged_in
-
-_COLLECTION_BYTES_SHOWN_MAX: Final = 4 * MIB
 
 
 @click.command(
@@ -110,29 +105,20 @@ def _name_change(change: KeyChange) -> str:
 def _describe(link: Link, keys: BucketKeys, change: KeyChange) -> dict[str, Any]:
     before, after, is_item = change.old.state, _state_after(change), keys.table is not None
     if change.end is not None:
-        value = _saved_value(change.end, is_item)
+        value = shown_value(change.end.found, change.end.members, is_item)
     else:
         value = _fetch_value(link, canonical_name(keys.bucket, change.key), is_item) if after.exists else None
     entry = {
         "bucket": keys.bucket.decode(),
         **key_fields(change.key),
         "change": _name_change(change),
-        "before": _saved_value(change.old, is_item),
+        "before": shown_value(change.old.found, change.old.members, is_item),
         "after": value,
         "changed_again": change.step.reason is Reason.CHANGED_AGAIN,
         "restore": change.step.action,
     }
     expiries = {"before_expires": before.own_expiry_ms, "after_expires": after.own_expiry_ms}
     return entry | {name: iso_time(expiry_ms) for name, expiry_ms in expiries.items() if expiry_ms > 0}
-
-
-def _saved_value(saved: SavedKey, is_item: bool) -> Any:
-    found, collection = saved.found, saved.found.collection
-    if collection is not None and collection.is_paged:
-        if paged_in(collection.elements[0]).size_bytes > _COLLECTION_BYTES_SHOWN_MAX or not len(saved.members):
-            return LARGE_COLLECTION
-        found = replace(found, collection=replace(collection, elements=tuple(saved.members.each())))
-    return plain_values([(one.value, one.content_type) for one in siblings_of(found)], is_item)
 
 
 def _fetch_value(link: Link, name: bytes, is_item: bool) -> Any:
