@@ -44,6 +44,7 @@ class NodeFacts(msgspec.Struct, frozen=True):
     disk_bytes: int | None = None
     """The size of the store's tables and logs. None if the store is in memory."""
     compactions: int = 0
+    log_lines_dropped: int = 0
     certificate_expires_s: float | None = None
     """When the certificate for clients expires, in Unix seconds. None if the node has no such certificate."""
     peer_certificate_expires_s: float | None = None
@@ -374,6 +375,8 @@ SERIES: tuple[Series, ...] = (
     _counter("quorate_logins_refused_total", "logins_refused", "Logins that were refused."),
     _counter("quorate_requests_denied_total", "requests_denied", "Requests for which the user has no right."),
     _counter("quorate_operator_actions_total", "operator_actions", "Actions of operators, as in the audit log."),
+    Series("quorate_log_lines_dropped_total", "counter", "Lines that the log, including the audit log, could not take.",
+           _single_sample_reader(lambda facts: facts.log_lines_dropped)),
     # Metrics of the disk and the process.
     _report_gauge("quorate_storage_bytes", "data_bytes", "Approximate size of the records on disk."),
     _gauge("quorate_live_bytes", "Live keys on this node, before compression.",

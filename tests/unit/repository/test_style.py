@@ -17,6 +17,7 @@ FILES_ALLOWED_TO_SLEEP = frozenset(
         "src/quorate/cli/data/indexes.py",
         "src/quorate/adapters/storage/rocksdb_space.py",
         "src/quorate/server/directory/data_directory.py",
+        "src/quorate/server/runtime/output.py",
         "src/quorate/cli/connections/cluster_link.py",
         "src/quorate/cli/connections/link.py",
         "src/quorate/cli/import_export/redis/copier.py",
@@ -27,6 +28,7 @@ FILES_ALLOWED_TO_SLEEP = frozenset(
 """The files that may call `time.sleep`. A start waits for the lock of a process that is ending. Commands poll a
 membership change, a backfill or a change feed. Closing a store polls for the end of its flush, because RocksDB's own
 wait can hang, and a thread rests between the removals of logs.
+The thread that writes the log pauses between batches.
 The synchronous client pauses between retries. An import that follows Redis polls for changes and
 Ctrl-C, and waits for a quiet period. `import --rate` pauses between batches. No event reports the exit of
 a process that is not a child."""

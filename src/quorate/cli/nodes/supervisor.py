@@ -39,7 +39,7 @@ from quorate.interface.local_control import (
     LocalState,
 )
 from quorate.server.directory.data_directory import REUSE_ADVICE, erase_node, read_retirement
-from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
+from quorate.server.runtime.output import RETRY_S, STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
 
 STOP_TIMEOUT_S = 28.0
@@ -362,8 +362,13 @@ def describe_exit(code: int) -> str:
 
 
 async def _copy_log(child: Child, stream: asyncio.StreamReader) -> None:
+    """While the output is blocked, leave the lines to the node, which counts any that it drops in its metrics."""
+    writer = _writer_for(STDERR)
     async for line in _read_lines(stream):
         _write_without_blocking(STDERR, child.prefix + line.decode(errors="replace").rstrip())
+        while writer.has_backlog and child.process.returncode is None:
+            await asyncio.sleep(RETRY_S)
+            writer.flush()
 
 
 async def _read_lines(stream: asyncio.StreamReader) -> Any:

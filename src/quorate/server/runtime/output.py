@@ -1,7 +1,7 @@
 """Writes a node's log lines and events without ever blocking the node.
 
 A paused terminal, a stalled journal or a parent that does not read would block `write`, and with it all requests. So
-output that does not fit is dropped and counted.
+output that does not fit waits in a backlog of up to `BACKLOG_BYTES_MAX`. Further lines are dropped and counted.
 
 Events go to stdout as JSON lines: {"event": "ready", …}. `quorate up` and tests wait for them. Log lines go to stderr
 with time, level, node and message. With `--log-format json` they are JSON lines, which include the request id if there
@@ -14,13 +14,16 @@ import os
 import socket
 import stat
 import sys
+import threading
 import time
 import weakref
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar
 
+from quorate.base.limits import KIB, MIB
 from quorate.base.plain_text import printable
 from quorate.server.configuration import NodeConfiguration
 
@@ -30,15 +33,34 @@ REQUEST_ID_ATTRIBUTE = "request_id"
 
 FIELDS = "fields"
 """The attribute of a log record that holds extra fields for the JSON format."""
+IS_FREQUENT = "is_frequent"
+"""The attribute of a log record that any request may cause. A thread writes these, because a file can block too."""
+
+BACKLOG_BYTES_MAX = 4 * MIB
+RETRY_S = 0.005
+_PIECE_BYTES = 64 * KIB
+_EXIT_WAIT_S = 1.0
+
+
+def _describe_drops(count: int) -> str:
+    return f"{count} lines of this log have been dropped so far, because it is full or is read too slowly"
 
 
 class LineWriter:
-    """Writes whole lines to a file descriptor; never waits for a pipe, a socket or a terminal."""
+    """Writes whole lines to a file descriptor; never waits for a pipe, a socket or a terminal.
 
-    def __init__(self, descriptor: int) -> None:
+    One thread may `append` while another calls `flush`. `notice` returns the line that reports the dropped ones.
+    """
+
+    dropped_in_process: ClassVar[int] = 0
+
+    def __init__(self, descriptor: int, notice: Callable[[int], str] = _describe_drops) -> None:
+        self._notice = notice
+        self._lines: deque[bytes] = deque()
+        self._appended_bytes = self._taken_bytes = 0
         self._unwritten = b""
-        self.dropped = 0
-        """The number of lines that were dropped, and not yet reported, because the output was blocked."""
+        self._unwritten_lines = 0
+        self.dropped = self._reported = 0
         self._send: Callable[[bytes], int] = partial(os.write, descriptor)
         with suppress(OSError):  # Ignore a descriptor that is already closed.
             self._stop_blocking(descriptor)
@@ -62,27 +84,49 @@ class LineWriter:
         elif stat.S_ISFIFO(mode):
             os.set_blocking(descriptor, False)
 
-    def write(self, line: bytes) -> None:
-        """Write `line` and a newline. If the output is blocked, drop the whole line."""
-        if self._unwritten and not self._write_remainder():
-            self.dropped += 1
-            return
-        if self.dropped:
-            self._unwritten = b"(%d lines were dropped because the output was not being read)\n" % self.dropped
-            self.dropped = 0
-        self._unwritten += line + b"\n"
-        self._write_remainder()
+    @property
+    def has_backlog(self) -> bool:
+        return bool(self._unwritten or self._lines)
 
-    def _write_remainder(self) -> bool:
-        """Write the unsent rest of the previous line, and return True if all of it is now written."""
-        while self._unwritten:
+    def write(self, line: bytes) -> None:
+        """Write `line` and a newline, or keep them for a later `flush`."""
+        self.append(line)
+        self.flush()
+
+    def append(self, line: bytes) -> None:
+        if self._appended_bytes - self._taken_bytes > BACKLOG_BYTES_MAX:
+            self._count_dropped(1)
+        else:
+            self._appended_bytes += len(line)
+            self._lines.append(line)
+
+    def flush(self) -> None:
+        """Write as much of the backlog as the output takes."""
+        while self.has_backlog:
+            self._unwritten = self._unwritten or self._take_lines()
             try:
                 self._unwritten = self._unwritten[self._send(self._unwritten) :]
             except BlockingIOError:
-                return False
-            except OSError:  # The reader is gone. The node continues without output.
+                return
+            except OSError as error:  # The reader is gone, or the disk is full. The node continues without output.
+                self._count_dropped(0 if isinstance(error, ConnectionError) else self._unwritten_lines)
                 self._unwritten = b""
-        return True
+
+    def _take_lines(self) -> bytes:
+        lines, size_bytes = [], 0
+        while self._lines and size_bytes < _PIECE_BYTES:
+            lines.append(self._lines.popleft())
+            size_bytes += len(lines[-1])
+        self._taken_bytes += size_bytes
+        self._unwritten_lines = len(lines)
+        if self._reported < self.dropped:
+            self._reported = self.dropped
+            lines.insert(0, self._notice(self._reported).encode())
+        return b"\n".join(lines) + b"\n"
+
+    def _count_dropped(self, count: int) -> None:
+        self.dropped += count
+        LineWriter.dropped_in_process += count
 
 
 class EventWriter:
@@ -102,13 +146,38 @@ class LogHandler(logging.Handler):
         self._name = name
         self._format_line = self._format_json_line if as_json else self._format_text_line
         self._prefix = f"{name}  " if name else ""
-        self._lines = LineWriter(STDERR)
+        self._lines = LineWriter(STDERR, self._format_drops)
+        self._is_thread_writing = False
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            self._lines.write(self._format_line(record).encode(errors="backslashreplace"))
+            self._lines.append(self._format_line(record).encode(errors="backslashreplace"))
+            if self._is_thread_writing:
+                return
+            if not getattr(record, IS_FREQUENT, False):
+                self._lines.flush()
+            if self._lines.has_backlog:
+                threading.Thread(target=self._write_backlog, name="log").start()
+                self._is_thread_writing = True
         except Exception:  # A failure to log must never fail a request.
             self.handleError(record)
+
+    def _write_backlog(self) -> None:
+        """Run in a thread until no line waits. A process that ends waits for it, but only for `_EXIT_WAIT_S`."""
+        assert self.lock is not None
+        until_s = time.monotonic() + _EXIT_WAIT_S
+        while True:
+            self._lines.flush()
+            time.sleep(RETRY_S)
+            if threading.main_thread().is_alive():
+                until_s = time.monotonic() + _EXIT_WAIT_S
+            with self.lock:  # `emit` holds it too.
+                if not self._lines.has_backlog or time.monotonic() > until_s:
+                    self._is_thread_writing = False
+                    return
+
+    def _format_drops(self, count: int) -> str:
+        return self._format_line(logging.LogRecord("quorate", logging.WARNING, "", 0, _describe_drops(count), (), None))
 
     def _format_text_line(self, record: logging.LogRecord) -> str:
         moment = time.strftime("%H:%M:%S", time.gmtime(record.created))
