@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -72,7 +73,7 @@ class Story:
 @pytest.fixture(scope="module")
 def story(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Story]:
     folder = tmp_path_factory.mktemp("key-history")
-    with clusters(folder) as make_cluster:
+    with contextmanager(clusters)(folder) as make_cluster:
         cluster = make_cluster(3, patient=True)
         refused = cluster.cli("history", "b", "text")
         assert refused.returncode == 4 and b"--history" in refused.stderr

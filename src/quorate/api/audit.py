@@ -1,6 +1,6 @@
-"""The audit log, which records logins, denied requests and operators' actions.
+"""The audit log, which records logins, denied requests and operators' actions. `write_log` adds writes of keys.
 
-Each line has the event, the user, the address and the result. The logger `quorate.audit` ignores `log_level`.
+Each line has the event, the user, the address and the result (`audit_lines`).
 
 Every action of an operator is logged. Logins and denials can come in floods, so only the first of several identical
 events gets a line, and the number of repeats is logged every `REPEAT_LOG_INTERVAL_MS`.
@@ -9,29 +9,25 @@ A login with a password shows the user's name only if that user exists, because 
 wrong field.
 """
 
-import json
 import logging
 from collections.abc import Callable, Container
 from typing import Final
 
+from quorate.api.audit_lines import host_of, write_log_line
+from quorate.api.write_log import WriteLog
 from quorate.base.ports import Scheduler
 from quorate.metadata.users import DEFAULT_USER
-from quorate.net.address import without_passwords
 
 REPEAT_LOG_INTERVAL_MS: Final = 60_000.0
 EVENT_KINDS_MAX: Final = 256
 """How many distinct events can have their own repeat counter. Beyond that, events share one counter, except that denied
 requests get up to this many extra counters, one for each user and address."""
-VALUE_LENGTH_MAX: Final = 256
 OVERFLOW_PLACEHOLDER: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"
 ACCEPTED: Final = "ok"
 ACCEPTED_OLD_PASSWORD: Final = "ok, with the old password"
 ACCEPTED_CERTIFICATE: Final = "ok, with a certificate"
 _SUCCESSFUL_RESULTS: Final = (ACCEPTED, ACCEPTED_OLD_PASSWORD, ACCEPTED_CERTIFICATE)
-
-log = logging.getLogger("quorate.audit")
-log.setLevel(logging.INFO)
 
 _EventKind = tuple[str, str, str, str]
 """The fields that two events must share to count as identical: the event's name, the user, the host, and the action or
@@ -44,6 +40,7 @@ class Audit:
     def __init__(self, scheduler: Scheduler, count: Callable[[str], None]) -> None:
         self.users: Container[str] = ()
         """The names of the cluster's users. `Logins` keeps them current."""
+        self.writes = WriteLog(scheduler)
         self._scheduler = scheduler
         self._increment_metric = count
         self._repeat_counts: dict[_EventKind, int] = {}
@@ -52,7 +49,7 @@ class Audit:
     def action(self, user: str, address: str, action: str, result: str) -> None:
         """Log an operator's action with its result."""
         self._increment_metric("operator_actions")
-        _write_log_line(logging.INFO, "action", user=user, address=address, action=action, result=result)
+        write_log_line(logging.INFO, "action", user=user, address=address, action=action, result=result)
 
     def login(self, user: str, address: str, result: str) -> None:
         """Log a login. `result` is "ok", or the reason for the refusal."""
@@ -88,26 +85,9 @@ class Audit:
         event, user, address, what = kind
         self._repeat_counts[kind] = 0
         fields = {"user": user, "address": address, "action" if event == "denied" else "result": what, **more}
-        _write_log_line(logging.INFO if what in _SUCCESSFUL_RESULTS else logging.WARNING, event, **fields)
+        write_log_line(logging.INFO if what in _SUCCESSFUL_RESULTS else logging.WARNING, event, **fields)
         self._scheduler.call_later(REPEAT_LOG_INTERVAL_MS, lambda: self._log_repeat_counts(kind))
 
     def _log_repeat_counts(self, kind: _EventKind) -> None:
         if more := self._repeat_counts.pop(kind):
             self._write_event(kind, more=str(more))
-
-
-def host_of(address: str) -> str:
-    """Strip the port from a client's address."""
-    return address.rpartition(":")[0] or address
-
-
-def _write_log_line(level: int, event: str, **fields: str) -> None:
-    """Write one line to the log. `fields` may contain untrusted text."""
-    shown = {name: without_passwords(text[: 4 * VALUE_LENGTH_MAX])[:VALUE_LENGTH_MAX] for name, text in fields.items()}
-    text = " ".join(f"{name}={_quote_if_needed(value)}" for name, value in shown.items())
-    log.log(level, "%s %s", event, text, extra={"fields": {"event": event, **shown}})
-
-
-def _quote_if_needed(value: str) -> str:
-    is_plain = value and value.isprintable() and value.isascii() and not set(value) & set(' "=\\')
-    return value if is_plain else json.dumps(value)

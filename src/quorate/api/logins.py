@@ -26,7 +26,8 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.api.audit import ACCEPTED, ACCEPTED_CERTIFICATE, ACCEPTED_OLD_PASSWORD, Audit, host_of
+from quorate.api.audit import ACCEPTED, ACCEPTED_CERTIFICATE, ACCEPTED_OLD_PASSWORD, Audit
+from quorate.api.audit_lines import host_of
 from quorate.api.certificate_users import CertificateUsers, CertifiedName
 from quorate.api.password_uses import PasswordUses
 from quorate.base.ports import Clock, Scheduler

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from quorate.api.audit import host_of
+from quorate.api.audit_lines import host_of
 from quorate.base.ports import Clock
 from quorate.interface.calls.access import RECENT_USE_MS, ClientProtocol, PasswordClient
 

@@ -18,7 +18,7 @@ Script = Callable[[list[bytes]], bytes]
 
 class ScriptedNode:
     """Answers each command with the script's reply. An empty reply closes the connection. The reply to an operator's
-    call needs only the fields that matter. The PING with which a link begins is neither scripted nor recorded."""
+    call needs only the fields that matter. A link's PING and CLIENT SETNAME are neither scripted nor recorded."""
 
     def __init__(self, script: Script) -> None:
         self._script = script
@@ -60,6 +60,9 @@ class ScriptedNode:
             while (command := reader.gets()) is not False:
                 if command == [b"PING"]:
                     connection.sendall(self.ping_reply)
+                    continue
+                if command[:2] == [b"CLIENT", b"SETNAME"]:
+                    connection.sendall(b"+OK\r\n")
                     continue
                 self.commands.append(command)
                 reply = self._script(command)

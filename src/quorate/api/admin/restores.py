@@ -1,5 +1,6 @@
 """Handlers that store a backup's records or a load's rows, and restore single keys (`data.types.restored_keys`)."""
 
+from collections.abc import Callable
 from functools import partial
 
 from msgspec.structs import replace
@@ -7,6 +8,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.api.admin.caller import Caller, serves
 from quorate.api.arguments import content_type, parse_cursor
+from quorate.api.write_log import Result, Write, Writer
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_18
@@ -14,6 +16,7 @@ from quorate.base.keyspace import check_key, split_name, stored_bucket
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
 from quorate.base.steps import Wait
 from quorate.data.fan_out import for_each
+from quorate.data.session import Operation
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.restored_items import delete_item, restore_item
 from quorate.data.tables.table import Table
@@ -40,6 +43,7 @@ from quorate.interface.calls.restores import (
     RestoredKeys,
     StageRecords,
 )
+from quorate.interface.client_tools import Tool
 from quorate.interface.store import KeysRequest, Store
 from quorate.metadata.restores import RESTORE_ENDED_ERROR, restores_into
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -140,7 +144,7 @@ async def _copy_keys(call: CopyKeys, caller: Caller) -> list[bytes]:
             return (await restore_item(caller.session, catalog, table, staged, time)).encode()
         return (await restore_key(caller.session, staged, (call.bucket, key), time)).encode()
 
-    return await for_each(caller.session, call.keys_and_times, restore)
+    return await _change_each(caller, "KV.RESTORE COPY", call, restore)
 
 
 @serves(DeleteKeys)
@@ -154,4 +158,25 @@ async def _delete_keys(call: DeleteKeys, caller: Caller) -> list[bytes]:
             return (await delete_item(session, catalog, table, key, time)).encode()
         return (await delete_key(session, (call.bucket, key), time)).encode()
 
-    return await for_each(session, call.keys_and_times, delete)
+    return await _change_each(caller, "KV.RESTORE DELETE", call, delete)
+
+
+async def _change_each(
+    caller: Caller,
+    command: str,
+    call: CopyKeys | DeleteKeys,
+    change: Callable[[tuple[bytes, int | None]], Operation[bytes]],
+) -> list[bytes]:
+    """Return the outcome of each key, and write it to the audit log."""
+    writer = Writer(caller.session.account, caller.address, Tool.BULK)
+
+    async def change_and_log(timed_key: tuple[bytes, int | None]) -> bytes:
+        result = Result.UNKNOWN
+        try:
+            outcome = await change(timed_key)
+            result = Result.OK if outcome in (b"restored", b"deleted") else Result.UNCHANGED
+            return outcome
+        finally:
+            caller.logins.audit.writes.log(writer, [Write(command, (call.bucket, timed_key[0]), result)])
+
+    return await for_each(caller.session, call.keys_and_times, change_and_log)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from quorate.api import password_uses
 from quorate.api.admin.caller import Caller, serves
-from quorate.api.audit import host_of
+from quorate.api.audit_lines import host_of
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.members import Member

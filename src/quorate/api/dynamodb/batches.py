@@ -183,7 +183,11 @@ async def batch_write_item(call: Call, request: Document) -> Document:
     require_room(call.session.store, [write.key for write in checked if write.kind == writes.PUT])
     meter = CapacityMeter(request)
     results = await try_each(
-        call, checked, lambda session, one: writes.write_one(session, call.catalog, one, meter.is_wanted)
+        call,
+        checked,
+        lambda session, one: call.audited(
+            session, [one], writes.write_one(session, call.catalog, one, meter.is_wanted)
+        ),
     )
     unprocessed: Document = {}
     for (label, entry), write, result in zip(entries, checked, _raise_if_all_failed(results), strict=True):

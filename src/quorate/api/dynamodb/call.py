@@ -1,9 +1,10 @@
 """Defines `Operation`, the `Call` that each operation receives, and the shapes of common parameters."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
+from quorate.api.dynamodb.audited_writes import ItemAudit
 from quorate.api.dynamodb.shapes import Shape
 from quorate.data.rights import Need
 from quorate.data.session import Session
@@ -11,6 +12,7 @@ from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.idempotency import Attempt
 from quorate.data.tables.local_catalog import local_session
 from quorate.data.tables.table import Table, bucket_of
+from quorate.data.tables.writes import Write
 
 Document = dict[str, Any]
 
@@ -49,6 +51,8 @@ class Call(NamedTuple):
     """Identifies a write across its retries. It is None for reads, and if the client sends no invocation id."""
     on_table: Callable[[str, bool], None] | None = None
     """If this request is sampled, receives the name of each table that it uses, and True for a write."""
+    audit: ItemAudit | None = None
+    """Set if the audit log may need the request's writes."""
 
     def readable(self, name: str) -> Coroutine[Any, Any, Table]:
         """Look up the table `name`, which the user must have the right to read."""
@@ -73,6 +77,12 @@ class Call(NamedTuple):
         if self.on_table:
             self.on_table(name, True)
         return self.catalog.table(self.session, name, Need.WRITE)
+
+    def audited[T](
+        self, session: Session, writes: Sequence[Write], operation: Coroutine[Any, Any, T]
+    ) -> Coroutine[Any, Any, T]:
+        """Return the `operation` that applies `writes` in `session`, and have the audit log record its result."""
+        return operation if self.audit is None else self.audit.run(session, writes, operation)
 
     def arn(self, table: Table) -> str:
         return f"arn:aws:dynamodb:{self.region}:{PLACEHOLDER_AWS_ACCOUNT}:table/{table.name}"

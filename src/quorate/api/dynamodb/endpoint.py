@@ -23,6 +23,7 @@ from aiohttp import web
 from multidict import CIMultiDict, MultiMapping
 
 from quorate.api.dynamodb import service
+from quorate.api.dynamodb.audited_writes import ItemAudit
 from quorate.api.dynamodb.call import NO_BODY, Call, ReadResult
 from quorate.api.dynamodb.decoding import DECOMPRESSION_ERROR_TYPE, decompress_body
 from quorate.api.dynamodb.retries import RetryDeduplicator
@@ -35,6 +36,7 @@ from quorate.api.http.bodies import read_body, send_in_pieces
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.problems import Problem
 from quorate.api.logins import Login
+from quorate.api.write_log import Writer
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
@@ -49,6 +51,7 @@ from quorate.data.tables.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_M
 from quorate.data.tables.storage import encode
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.upkeep import TableUpkeep
+from quorate.interface.client_tools import Tool
 from quorate.interface.reports.user_counts import UserCounts
 from quorate.metadata.access_keys import access_key, is_quorate_key
 from quorate.metadata.secrets import ClusterSecret
@@ -202,9 +205,13 @@ class Endpoint:
         counts.received_bytes += len(body)
         weight = counts.count_command()
         on_table = _first_table_sampler(counts, login, weight, len(body)) if weight else None
+        write_log, audit = server.logins.audit.writes, None
+        if write_log.has_audited_buckets or "Origin" in headers:
+            writer = Writer(login.account, connection.address, Tool.OPERATOR if "Origin" in headers else None)
+            audit = ItemAudit(write_log, writer, headers["X-Amz-Target"].rpartition(".")[2])
 
         def run(attempt: Attempt | None) -> Operation[Reply]:
-            call = Call(session, self._catalog, signature.region, headers.get("Host", ""), attempt, on_table)
+            call = Call(session, self._catalog, signature.region, headers.get("Host", ""), attempt, on_table, audit)
             operation = _run_catching_bugs(call, reservation, headers["X-Amz-Target"], body, request_id)
             return self._run_sampled(connection, headers, session, weight, operation) if weight else operation
 

@@ -149,11 +149,13 @@ async def apply_write(call: Call, parsed: ParsedWrite) -> Document:
     """Validate and apply one write, and return a reply like that of UpdateItem."""
     write, request, session, catalog = await validate_write(call, parsed), parsed.request, call.session, call.catalog
     if call.attempt is not None and write.actions and idempotency.are_needed(write):
-        return await idempotency.update_once(
-            session, catalog, write, call.attempt, partial(_build_write_reply, request, write)
+        build_reply = partial(_build_write_reply, request, write)
+        return await call.audited(
+            session, [write], idempotency.update_once(session, catalog, write, call.attempt, build_reply)
         )
     needs_old = request.get("ReturnValues", "NONE") != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"
-    return _build_write_reply(request, write, await writes.write_one(session, catalog, write, needs_old))
+    written = await call.audited(session, [write], writes.write_one(session, catalog, write, needs_old))
+    return _build_write_reply(request, write, written)
 
 
 def _build_write_reply(request: Document, write: Write, written: Written) -> Document:

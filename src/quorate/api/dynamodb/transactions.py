@@ -48,7 +48,7 @@ async def run_write_transaction(
     token = _idempotency_token(call, request, entries)
     if token is not None:
         await call.catalog.prepare_bucket(call.session, TOKEN_BUCKET)
-    results = await writes.write_all(call.session, call.catalog, checked, token)
+    results = await call.audited(call.session, checked, writes.write_all(call.session, call.catalog, checked, token))
     meter = CapacityMeter(request, "Read" if results is None else "Write")
     for at, write in enumerate(checked):
         if results is not None:

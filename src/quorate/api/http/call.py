@@ -66,6 +66,8 @@ class Call:
         """The query parameters and headers that the request has sent, by name."""
         self.document: Any = None
         """The decoded body, once `read_document` has read it. The audit log quotes it."""
+        self.is_repeat = False
+        """True if the request gets the stored response of an earlier attempt."""
         self.was_alone = False
         """True if the response must have `ALONE_HEADER`."""
         self.needs_turn = False

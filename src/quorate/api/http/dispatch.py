@@ -7,6 +7,7 @@ aiohttp or `direct` has parsed the request.
 import asyncio
 import logging
 import re
+from collections.abc import Awaitable
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ import msgspec
 from aiohttp import web
 from multidict import CIMultiDict, MultiMapping
 
+from quorate.api.http.audited_writes import is_from_dashboard, run_audited_write
 from quorate.api.http.bodies import send
 from quorate.api.http.call import ALONE_HEADER, Call, Request, Response, ShortResponse, await_callback, problem_response
 from quorate.api.http.connection import HttpConnection, ServerState, head_too_large_problem
@@ -54,6 +56,7 @@ class Dispatcher:
     def __init__(self, server: ServerState, router: Router) -> None:
         self._server: Final = server
         self._router: Final = router
+        self._write_log: Final = server.logins.audit.writes
         self._recent_failure_count = 0
         self._failure_window_end_ms = 0.0
 
@@ -128,7 +131,7 @@ class Dispatcher:
         try:
             if uses_data and call.has_arrived():  # Otherwise `read_body` waits for the turn.
                 await call.take_turn()
-            response = await (self._run_audited_action(route, call) if need is Need.ACTION else route.handler(call))
+            response = await self._start_handler(route, call)
             if call.was_alone:
                 response.headers[ALONE_HEADER] = "true"
             if isinstance(response, ShortResponse):
@@ -144,6 +147,13 @@ class Dispatcher:
                 _count_request(call, weight)
                 connection.turn.end()
             connection.release()
+
+    def _start_handler(self, route: Route, call: Call) -> Awaitable[Response]:
+        if call.need is Need.ACTION:
+            return self._run_audited_action(route, call)
+        if call.need is Need.WRITE and (self._write_log.has_audited_buckets or is_from_dashboard(route, call)):
+            return run_audited_write(route, call)
+        return route.handler(call)
 
     def _find_route(self, method: str, path: str) -> tuple[Route, tuple[str, ...]] | Problem:
         try:

@@ -16,6 +16,7 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_bucket_name, split_name
 from quorate.base.members import Member
 from quorate.data.keys import Key
+from quorate.interface.client_tools import Tool
 from quorate.interface.own_writes import OwnWrites
 from quorate.interface.reports.key_clients import Sender
 from quorate.interface.reports.user_counts import UserCounts
@@ -27,6 +28,10 @@ REPLICA_READS: Final = 1
 LOCAL_READS: Final = 2
 """After READONLY LOCAL, reads are always local."""
 _MEASURED_ARGUMENTS_MAX: Final = 1_024
+
+ScriptWrites = dict[int, tuple[list[bytes], dict[tuple[str, Key], None]]]
+"""The command and key of each write in the last run of a script, by the `id` of the script's arguments. Each entry also
+holds those, so that their id stays in use."""
 
 
 class ClientState:
@@ -40,6 +45,8 @@ class ClientState:
         self.name = b""
         self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
         self.certified: CertifiedName | None = None  # Set if certificates name users, and the client has one.
+        self.tool: Tool | None = None  # Set if the client is one of Quorate's own programs.
+        self.script_writes: ScriptWrites = {}  # Only for the audit log (`audited_writes`).
         self.login: Login | None = None
         self.account = NOTHING  # The current rights of `login`.
         self.failed_logins = 0
@@ -125,6 +132,28 @@ class ClientState:
         if database is not None and database != own:
             names[-1] = databases.PREFIXES[database] + given[-1]
         return names
+
+    def written_names(self, command: Command, arguments: list[bytes], database: int) -> list[bytes]:
+        """Return the canonical names of the keys that a command writes. Raises `CallerError`."""
+        if "find_written_keys" in command.traits:
+            return [self.name_in(database, name) for name in command.traits["find_written_keys"](arguments)]
+        names = self.key_names(command, arguments, database)
+        del names[command.sources]
+        return names
+
+    def may_be_audited(self, command: Command, arguments: list[bytes]) -> bool:
+        """False if a write command certainly needs no line in the audit log. This saves most commands the details."""
+        if self.tool is not None or not command.on_one_key or command.target_database is not None:
+            return command.names_written_keys
+        try:
+            return self.server.write_log.is_audited(self.key(arguments[1])[0])
+        except CallerError:
+            return False
+
+    def note_script_write(self, script: list[bytes], command: str, key: Key) -> None:
+        """Record a write of the script with these arguments, if the audit log needs it."""
+        if self.tool is not None or self.server.write_log.is_audited(key[0]):
+            self.script_writes.setdefault(id(script), (script, {}))[1][command, key] = None
 
     def shown(self, names: list[bytes], database: int) -> list[bytes]:
         """Convert canonical names to the names that this client uses in `database`."""

@@ -86,6 +86,7 @@ class Command:
         self.is_pop = "pops" in traits
         self.is_message = "publishes_to" in traits
         self.writes_keys = first_key > 0 and "write" in flags and self.script is None
+        self.names_written_keys = "write" in flags and (first_key > 0 or "find_written_keys" in traits)
         self.reads_keys = first_key > 0 and "readonly" in flags and self.script is None
         order: tuple[int, slice] = traits.get("order", (_ordering_kind_of(flags), _NO_ARGUMENTS))
         self.kind = order[0]

@@ -24,8 +24,20 @@ def dispatch(connection: RespConnection, arguments: list[bytes]) -> None:
         connection.reply(command.wrong_arity_error(len(arguments)))
     else:
         if command.kind > READS:
-            connection.state.note_write(command, arguments)
+            state = connection.state
+            state.note_write(command, arguments)
+            is_audit_on = connection.server.write_log.has_audited_buckets or state.tool is not None
+            if is_audit_on and state.may_be_audited(command, arguments):
+                _run_audited_write(connection, command, arguments)
+                return
         run(connection, command, arguments)
+
+
+def _run_audited_write(connection: RespConnection, command: Command, arguments: list[bytes]) -> None:
+    pending = connection.pipeline.pending
+    position = len(pending)
+    run(connection, command, arguments)
+    connection.audited_writes().add_command(pending[position], arguments)
 
 
 def _track_arrival(connection: RespConnection, tracker: Tracker, command: Command, arguments: list[bytes]) -> None:

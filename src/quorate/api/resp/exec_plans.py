@@ -403,6 +403,8 @@ class _ExecRunner:
         self._replies: dict[int, bytes] = {}
         """The replies so far, by the position of their command."""
         self._replies_bytes = 0
+        self._audited_replies: dict[int, bytes] | None = None
+        """The same, if the audit log may need them. It keeps those that have been sent."""
         self._messages: MultiMessages | None = None
         self._places = plan.transaction.places
         """The positions of the transaction's commands and messages."""
@@ -414,7 +416,15 @@ class _ExecRunner:
             ticket = ticket_for_one_key(connection, self._commands)
         else:
             ticket = ticket_on_all_keys(connection)
+        if not connection.server.write_log.has_audited_buckets and connection.state.tool is None:
+            _run_step(connection, self._send, ticket)
+            return
+        commands = {place: self._commands[place] for place in self._transaction.places}
+        inner_replies = self._audited_replies = dict[int, bytes]()
+        pending = connection.pipeline.pending
+        position = len(pending)
         _run_step(connection, self._send, ticket)
+        connection.audited_writes().add_transaction(pending[position], commands, inner_replies, self._held_bytes)
 
     def _send(self, connection: RespConnection, arguments: list[bytes]) -> None:
         sent = SentMulti(connection, self._on_leader_result)
@@ -437,6 +447,8 @@ class _ExecRunner:
         if isinstance(ran, Ran) and ran.is_aborted:
             sent.pending.fill(replies.null_array(sent.pending.resp3))
         elif isinstance(ran, Ran) and len(ran.replies) == len(self._commands):
+            if self._audited_replies is not None:
+                self._audited_replies.update(enumerate(ran.replies))
             sent.pending.fill(self._header + b"".join(ran.replies))
         else:
             call = sent.new_call()
@@ -547,5 +559,7 @@ class _ExecRunner:
     def _store_reply(self, call: Call, place: int, reply: bytes) -> None:
         more_bytes = len(reply) - len(self._replies.get(place, b""))
         self._replies[place] = reply
+        if self._audited_replies is not None:
+            self._audited_replies[place] = reply
         self._replies_bytes += more_bytes
         call.hold(more_bytes)

@@ -69,6 +69,8 @@ class Traits(TypedDict, total=False):
     """Extracts the patterns by which the command reads keys that it does not name, as in SORT."""
     sources: slice
     """The keys that a write command only reads."""
+    find_written_keys: Callable[[list[bytes]], list[bytes]]
+    """Extracts the keys that it writes, for the audit log, if it declares none. Raises `CallerError`."""
 
     # Rights. Those of a command on keys follow from its flags and `sources`.
     need: Need | NeedOf

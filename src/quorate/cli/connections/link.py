@@ -42,6 +42,7 @@ from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
 from quorate.client.wire.protocol import HTTP_PORT_ERROR, AttemptFailure, FailureKind, encode, failure_of_error
 from quorate.interface.calls.call import AdminCall
+from quorate.interface.client_tools import Tool
 from quorate.server.addresses import admin_address, parse_address
 from quorate.server.directory.json_files import reason
 
@@ -54,6 +55,7 @@ _crowded_addresses: set[str] = set()
 """The addresses that this process has reached through their admin port. Further links go there first."""
 REPLY_TIMEOUT_S = REQUEST_TIMEOUT_MAX_MS / 1000 + 5.0
 """How long to wait for a reply. It exceeds every deadline of a node, so it only expires if the node hangs."""
+_KEY_WRITES = ("KV.PUT", "KV.DEL")
 
 _ERRORS_BY_FAILURE_KIND: dict[FailureKind, type[QuorateError]] = {
     FailureKind.REFUSED: CallerError,
@@ -131,6 +133,8 @@ class Link:
         if self._connection is not None and not self._connection.usable():
             self.close()
         connection = self._connection or self._connect()
+        if write and arguments[0] in _KEY_WRITES:  # The node then logs the write, in any bucket.
+            self._ask(connection, ("CLIENT", "SETNAME", Tool.OPERATOR.value))
         return self._ask(connection, arguments, write)
 
     def _ask(self, connection: Connection, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:

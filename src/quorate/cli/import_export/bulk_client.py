@@ -21,6 +21,7 @@ from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import NO_SLOT, PASSWORD_ADVICE, TLS_ADVICE, Command, Safety, encode
 from quorate.data.typed.json_check import json_error
+from quorate.interface.client_tools import Tool
 from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY
 from quorate.values.versions.context_tokens import decode_context
 
@@ -44,7 +45,10 @@ class ClusterAccess:
     def __init__(self, node: str, password: str | None, timeout_ms: float, region: str | None = None) -> None:
         self._node = node
         self.password = password
-        self.calls = AsyncCalls(commands.seed_addresses(node), password, timeout_ms, tls_context(), region)
+        seeds = commands.seed_addresses(node)
+        self.calls = AsyncCalls(
+            seeds, password, timeout_ms, tls_context(), region, client_name=Tool.BULK.value.decode()
+        )
         self._clock_offset_ms = 0.0
 
     async def __aenter__(self) -> ClusterAccess:

@@ -26,7 +26,9 @@ def temporary_table(*definitions: str) -> Iterator[sqlite3.Connection]:
                 database.execute(f"CREATE TABLE {definition} WITHOUT ROWID")
             yield database
     except sqlite3.Error as error:
-        raise CallerError(f"cannot store the keys in a temporary file: {error}. Set TMPDIR to a larger folder") from None
+        raise CallerError(
+            f"cannot store the keys in a temporary file: {error}. Set TMPDIR to a larger folder"
+        ) from None
 
 
 class KeySet:

@@ -281,6 +281,16 @@ _DECLARED: Final = (
         choices=get_args(WhenAlone),
         level=LEVEL_0_18,
     ),
+    Property(
+        "audit",
+        "flag",
+        label="Audit writes",
+        help="If `true`, the [audit log](../operate/security.md#who-changed-this-key) has a line for each write, with "
+        "its user and key.",
+        default="`false`",
+        restore_group="behaviour",
+        level=LEVEL_0_18,
+    ),
 )
 PROPERTIES: Final = {one.name: one for one in _DECLARED}
 
@@ -331,6 +341,8 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """True if a DynamoDB table may report encryption and point-in-time recovery, although it has neither."""
     when_alone: WhenAlone | UnsetType = UNSET
     """With `accept`, a host that reaches no other serves requests from its own copy. Unset means `refuse`."""
+    audit: bool | UnsetType = UNSET
+    """True if the audit log has a line for each write."""
 
     @property
     def pin(self) -> int | None:
@@ -415,6 +427,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     undo: int | None = None
     echo_aws: bool | None = None
     when_alone: WhenAlone | None = None
+    audit: bool | None = None
 
     @property
     def own_grace(self) -> int | None:
@@ -479,6 +492,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             undo=below.undo if self.own_undo is None or (self.undo is None and not below.undo) else self.own_undo,
             echo_aws=below.echo_aws if self.echo_aws is None else self.echo_aws,
             when_alone=self.when_alone or (UNSET if conflicts == "none" else below.when_alone),
+            audit=below.audit if self.audit is None else self.audit,
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:

@@ -56,6 +56,7 @@ def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: st
 
     def on_ring(_: object) -> None:
         logins.cluster_secrets = node.view.metadata.secrets
+        audit.writes.follow(node.view.metadata.buckets)
         logins.renew(node.view.metadata.users)
 
     node.watch_ring(on_ring)

@@ -64,8 +64,8 @@ class TransactionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 async def transact(call: Call) -> web.StreamResponse:
     document = await read_document(call, TransactionRequest, call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
-    conditions = [_parse_condition(_parse_key(call, one), one) for one in document.conditions]
-    writes = [_parse_write(_parse_key(call, one), one) for one in document.writes]
+    conditions = [_parse_condition(parse_key(call, one), one) for one in document.conditions]
+    writes = [_parse_write(parse_key(call, one), one) for one in document.writes]
     _check_rights(call, Need.READ, {condition.key[0] for condition in conditions})
     _check_rights(call, Need.WRITE, {write.bucket for write in writes})
     for write in writes:
@@ -97,7 +97,7 @@ def _check_rights(call: Call, need: Need, buckets: set[bytes]) -> None:
         call.check_right(need, bucket, f"transaction {bucket.decode(errors='backslashreplace')}")
 
 
-def _parse_key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
+def parse_key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
     bucket = call.path["bucket"] if document.bucket is UNSET else bytes_of(document.bucket)
     key = bytes_of(document.key)
     check_bucket_name(bucket)

@@ -26,6 +26,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
 from quorate.data.rights import Need
+from quorate.interface.client_tools import Tool
 from quorate.interface.notifications.protocol import TRACKS
 from quorate.net.address import unmapped
 
@@ -99,12 +100,18 @@ def answer_client_query(
     return []
 
 
+def _set_name(connection: RespConnection, name: bytes) -> None:
+    connection.state.name = validate_client_name(name)
+    if connection.state.tool is None and name in Tool:
+        connection.state.tool = Tool(name)
+
+
 def _run_local_subcommand(connection: RespConnection, action: bytes, rest: list[bytes]) -> bytes:
     match [action.upper(), *rest]:
         case [b"SETINFO", field, text] if field.upper() in (b"LIB-NAME", b"LIB-VER"):
             connection.state.library[field.lower()] = re.sub(rb"[^!-~]", b"_", text[:CLIENT_NAME_BYTES_MAX]).decode()
         case [b"SETNAME", name]:
-            connection.state.name = validate_client_name(name)
+            _set_name(connection, name)
         case [b"GETNAME"]:
             return replies.optional(connection.state.name or None, connection.state.resp3)
         case [b"ID"]:

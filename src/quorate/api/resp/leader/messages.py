@@ -63,6 +63,9 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     deliveries: bytes = b""
     """The entries that an XREADGROUP has delivered, as JSON, because stream ids exceed MessagePack's 64-bit
     integers."""
+    script_writes: list[tuple[int, str, Key]] = []
+    """The writes of scripts to audited buckets: the script's position in the program, the command and the key. Nodes of
+    0.17 skip this field."""
 
     def taken(self) -> Popped | Moved | Deliveries | None:
         """The elements that the program has popped, moved or delivered, if any."""

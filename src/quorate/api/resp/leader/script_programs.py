@@ -85,6 +85,8 @@ class SentScript(SentProgram):
         self.work.command = [name, self._digest, *self._arguments[2:]]
 
     def on_ran(self, ran: Ran) -> None:
+        for _, command, key in ran.script_writes:
+            self.connection.state.note_script_write(self._arguments, command, key)
         self.pending.fill(ran.replies[0])
 
     def on_declined(self) -> None:

@@ -38,6 +38,7 @@ from quorate.cli.import_export.redis.servers import Command, Server
 from quorate.cli.import_export.redis.source import Shard, Source, wait_for_primary
 from quorate.cli.output.tables import progress_bar, show_message
 from quorate.client.wire.credentials import login_arguments
+from quorate.interface.client_tools import Tool
 from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import raise_os_errors_as
 
@@ -111,6 +112,7 @@ def connect_to_quorate(settings: ImportSettings, database: int) -> Server:
 
     password = settings.cluster.password
     greeting: list[Command] = [(b"AUTH", *map(os.fsencode, login_arguments(password)))] if password else []
+    greeting.append((b"CLIENT", b"SETNAME", Tool.BULK.value))
     return Server(f"Quorate at {settings.cluster.node}", connect, [*greeting, (b"SELECT", b"%d" % database)])
 
 

@@ -20,6 +20,7 @@ from quorate.interface.calls.access import SetUser
 from quorate.interface.calls.call import AdminCall, arguments_of, syntax_of
 from quorate.interface.calls.need import Need
 from quorate.interface.calls.reports import LocateKey
+from quorate.interface.calls.restores import MergeRecords
 from quorate.interface.calls.syntax import Words
 from quorate.interface.reports.reply import document_of
 
@@ -75,6 +76,14 @@ def _count_before_password(connection: RespConnection, arguments: list[bytes]) -
     return 4 if b"".join(arguments[3:4]).startswith(b"{") else 3
 
 
+def _count_before_records(connection: RespConnection, arguments: list[bytes]) -> int:
+    """The records of KV.RESTORE MERGE hold values, and a malformed command may too."""
+    try:
+        return 3 if _find_form(arguments)[0] is MergeRecords else len(arguments)
+    except CallerError:
+        return 2
+
+
 def _count_words(form: Form) -> tuple[int, int]:
     """The fewest and the most words in a command of this form."""
     least = most = 0
@@ -96,6 +105,8 @@ def _declare(name: str, forms: list[Form]) -> Command:
         traits["keeps_place"] = True
     if SetUser in forms:
         traits["audited_count"] = _count_before_password
+    if MergeRecords in forms:
+        traits["audited_count"] = _count_before_records
     return Command(name, _run, min(least), max(most), summary, ADMIN, group="kv", **traits)
 
 

@@ -102,6 +102,10 @@ def _need_to_transact(arguments: list[bytes]) -> Need | list[Buckets]:
     return [(Need.READ if verb == b"IF" else Need.WRITE, [split_name(name)[0]]) for verb, name, _ in clauses]
 
 
+def _written_keys(arguments: list[bytes]) -> list[bytes]:
+    return [name for verb, name, _ in transact_clauses(arguments) if verb != b"IF"]
+
+
 COMMANDS = [
     Command(
         "kv.transact",
@@ -113,5 +117,6 @@ COMMANDS = [
         group="kv",
         need=_need_to_transact,
         need_in_database=Need.READ,
+        find_written_keys=_written_keys,
     )
 ]
