@@ -226,11 +226,12 @@ class SickHostTrial:
 
     async def _back_up(self, healthy: Host, sick: Host, sickness: Sickness) -> None:
         folder = str(self._folder / "backups")
+        expected = UNAVAILABLE if sickness.disk_fault else OK
         done = await healthy.call("backup", folder)
-        is_right = done.returncode == UNAVAILABLE and _names(done.stdout, sick, sickness)
+        is_right = done.returncode == expected and (expected == OK or _names(done.stdout, sick, sickness))
         self._require(is_right, f"{sickness.name}: `backup` exits with {done.returncode}: {done.stdout}{done.stderr}")
         done = await healthy.call("backup", "verify", folder, has_node=False)
-        self._require(done.returncode == UNAVAILABLE, f"{sickness.name}: `backup verify`: {done.stdout}{done.stderr}")
+        self._require(done.returncode == expected, f"{sickness.name}: `backup verify`: {done.stdout}{done.stderr}")
 
     async def _change_ring(self, healthy: Host) -> None:
         """Create a table, and run a plan."""
