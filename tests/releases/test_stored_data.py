@@ -139,7 +139,10 @@ def check_old_node_is_kept_out(nodes, node, release):
 
 @pytest.mark.parametrize(
     "origin",
-    [pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in CLUSTER_ORIGINS],
+    [
+        *(pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in CLUSTER_ORIGINS),
+        pytest.param(Origin(CURRENT, FEATURE_LEVEL_MAX, CURRENT), marks=pytest.mark.slow),  # For the newest samples.
+    ],
     ids=str,
 )
 def test_this_version_reads_the_data_directories_exports_and_backups_of_each_release(nodes, origin):

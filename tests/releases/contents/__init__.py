@@ -16,6 +16,7 @@ from tests.releases.contents.level_13 import DeletedBucket, LeasedBucket
 from tests.releases.contents.level_14 import EchoingBucket, EncryptedBackup, LoggedMessage, RingRecords
 from tests.releases.contents.level_15 import History
 from tests.releases.contents.level_16 import IndexedArray, MultiPutAndEdit, RetriedIncrement
+from tests.releases.contents.level_17 import AuditedBucket, CertificateUser, ImportedKeys
 from tests.releases.contents.tables import RetriedUpdates, Table
 from tests.releases.contents.takes import Edits, Pops
 from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
@@ -44,6 +45,9 @@ STORED_FEATURES = (
     MultiPutAndEdit,
     IndexedArray,
     RetriedIncrement,
+    AuditedBucket,
+    CertificateUser,
+    ImportedKeys,
 )
 """The features, in the order in which their sample data is stored."""
 SESSION_BUCKET_PROPERTIES = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
