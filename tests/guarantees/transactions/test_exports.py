@@ -426,7 +426,7 @@ def export_during_transfers(monkeypatch: pytest.MonkeyPatch, properties: dict[st
 
         def close(self) -> None: ...
 
-    monkeypatch.setattr(bulk_client, "AsyncCalls", lambda *_: Calls())
+    monkeypatch.setattr(bulk_client, "AsyncCalls", lambda *_, **__: Calls())
     monkeypatch.setattr(exporter, "Link", lambda *_: Link())
     return CliRunner().invoke(export_command, ["b", *arguments])
 

@@ -5,7 +5,6 @@ Only the latest samples are kept, so the number of clients and keys does not mat
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Container, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -67,9 +66,11 @@ class ClientSamples:
         seconds = max(1.0, (now_ms - since_ms) / 1000)
         counts: defaultdict[_Key, Counter[Sender]] = defaultdict(Counter)
         for sampled_ms, name, sender, weight in self._samples:
-            with suppress(CallerError):
+            try:
                 if sampled_ms >= since_ms and (key := split_name(name)) in keys:
                     counts[key][sender] += weight
+            except CallerError:  # A client can send any name.
+                continue
         return {
             key: rank_clients([KeyClient(*sender, count / seconds) for sender, count in by_sender.items()])
             for key, by_sender in counts.items()
