@@ -19,6 +19,10 @@ from quorate.base.keyspace import split_name
 
 _NULLS: Final = (replies.null(False), replies.null(True), replies.null_array(False))
 _ZERO: Final = replies.integer(0)
+_EXPIRIES: Final = ("expire", "pexpire", "expireat", "pexpireat")
+_ZERO_IF_UNMET: Final = frozenset(
+    ("setnx", "msetnx", "hsetnx", "hsetex", "renamenx", "copy", "del", "unlink", "delex", *_EXPIRIES)
+)
 _NAME_OVERHEAD_BYTES: Final = 64
 
 
@@ -41,6 +45,8 @@ class AuditedWrites:
     def __init__(self, state: ClientState) -> None:
         self._state = state
         self._requests: deque[_Request] = deque()
+        self._abandoned: list[_Request] = []
+        """The scripts that had no reply when the connection closed. Some of them will never run."""
 
     def add_command(self, place: PendingReply, arguments: list[bytes]) -> None:
         size_bytes = sum(map(len, arguments)) + _NAME_OVERHEAD_BYTES * len(arguments)
@@ -59,15 +65,41 @@ class AuditedWrites:
         writer = Writer(state.account, state.address, state.tool)
         self._requests.append(_Request(writer, state.database, place, commands, inner, size_bytes))
 
-    def log_answered(self, is_closed: bool = False) -> None:
-        """Log the requests that have their reply. If the connection `is_closed`, the others will get none."""
+    def log_answered(self) -> None:
+        """Log the requests that have their reply."""
         state, requests = self._state, self._requests
-        while requests and (is_closed or requests[0].place.body is not None):
-            request = requests.popleft()
-            writes = _writes_of(state, request, request.place.body, state.script_writes)
-            state.server.write_log.log(request.writer, writes, request.size_bytes)
-        if state.script_writes and not requests:
+        while requests and requests[0].place.body is not None:
+            self._log(requests.popleft())
+        if self._abandoned:
+            self._log_abandoned()
+        elif state.script_writes and not requests:
             state.script_writes = {}  # The log may still be reading the old one.
+
+    def log_all(self) -> None:
+        """Log the requests of a connection that has closed. Only its reply shows which keys a script has written, so a
+        script that is still running is logged again when it ends."""
+        while self._requests:
+            request = self._requests.popleft()
+            self._log(request)
+            if request.place.body is None and self._has_script(request):
+                self._abandoned.append(request)
+
+    def _log_abandoned(self) -> None:
+        requests, self._abandoned = self._abandoned, []
+        for request in requests:
+            if request.place.body is None:
+                self._abandoned.append(request)
+            else:
+                self._log(request)
+
+    def _has_script(self, request: _Request) -> bool:
+        commands = (self._state.server.commands.find(arguments[0]) for arguments in request.commands.values())
+        return any(one is not None and one.script is not None for one in commands)
+
+    def _log(self, request: _Request) -> None:
+        state = self._state
+        writes = _writes_of(state, request, request.place.body, state.script_writes)
+        state.server.write_log.log(request.writer, writes, request.size_bytes)
 
 
 def _writes_of(
@@ -138,4 +170,4 @@ def _is_unmet(name: str, arguments: list[bytes], reply: bytes) -> bool:
     options = [one[:8].upper() for one in arguments[3:]] if name == "set" else []
     if name == "getset" or b"GET" in options:  # The reply is the old value.
         return b"XX" in options if reply in _NULLS else b"NX" in options
-    return reply in _NULLS or (reply == _ZERO and (name.endswith("nx") or name in ("del", "unlink")))
+    return reply in _NULLS or (reply == _ZERO and name in _ZERO_IF_UNMET)

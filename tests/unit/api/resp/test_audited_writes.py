@@ -1,5 +1,7 @@
 """Each write to an audited bucket gets one line in the audit log, on every route, and no line has a value."""
 
+from itertools import product
+
 import pytest
 
 from quorate.api import write_log
@@ -51,6 +53,8 @@ def test_each_write_is_logged_once_on_every_route(caplog, conflicts, as_redis):
         "INCR b:n; EXPIRE b:n 9; HSET b:n secret secret": "INCR b:n ok; EXPIRE b:n ok; HSET b:n failed",
         "MSET b:{t}1 secret other:k secret b:{t}2 secret": "MSET b:{t}1 ok; MSET b:{t}2 ok",
         "COPY b:k b:copy REPLACE; DEL b:absent": "COPY b:copy ok; DEL b:absent unchanged",
+        "DELEX b:k IFEQ no; COPY b:k b:copy": "DELEX b:k unchanged; COPY b:copy unchanged",
+        "EXPIRE b:k 9 XX": "EXPIRE b:k unchanged",
         "KV.PUT b:k secret IF ABSENT": "KV.PUT b:k unchanged",
         "MULTI; SET b:k secret; EXEC": "SET b:k ok",
         "MULTI; SET b:k secret; DISCARD": "",
@@ -129,6 +133,27 @@ def test_a_write_whose_client_is_gone_is_logged(caplog):
     client.send("SET b:k secret")
     client.connection.kill()
     assert audited.lines() == ["SET b:k unknown"]
+
+
+@pytest.mark.parametrize("in_multi", [False, True])
+def test_a_script_whose_client_is_gone_is_logged_with_its_undeclared_keys(caplog, in_multi):
+    audited = Audited(caplog, "none")
+    audited.clients[0].call("EVAL", SCRIPT, 1, "b:k", "secret")
+    audited.lines()
+    written_count = 0
+    for number, (reader, delay_ms) in enumerate(product(audited.clients, (0.1, 0.5, 1, 2, 4))):
+        client = ClusterClient(audited.cluster, reader.server)
+        script = ("EVAL", SCRIPT, 1, "b:k", f"secret {number}")
+        for command in ("MULTI", "INCR b:n", script, "EXEC") if in_multi else (script,):
+            client.send(command)
+        audited.cluster.world.run(delay_ms)
+        client.connection.kill()
+        audited.cluster.world.run(100)
+        lines = audited.lines()
+        if reader.call("HGET", "b:undeclared", "f") == script[-1].encode():
+            written_count += 1
+            assert any("HSET b:undeclared" in line for line in lines)
+    assert written_count
 
 
 def test_a_command_on_many_keys_is_logged_in_steps_with_bounded_memory(caplog, monkeypatch):
