@@ -111,14 +111,27 @@ def test_writes_of_items_are_logged(host: Host) -> None:
         "TransactWriteItems dynamodb.orders:a ok",
         "ExecuteStatement dynamodb.orders:a ok",
     ]
+    host.cli("delete", "dynamodb.orders", "--prefix", "a", "--yes")
+    eventually("it is logged", lambda: "KV.RESTORE DELETE" in str(host.all_writes()))
+    assert host.lines() == ["KV.RESTORE DELETE dynamodb.orders:a ok"]
 
 
 def test_the_dashboard_and_the_command_line_are_logged_in_any_bucket(host: Host) -> None:
     host.cli("put", "other", "k", "secret")
     host.cli("delete", "other", "k")
-    host.ask("POST", "/v1/buckets/other/entry?key=k", {"edit": {"action": "save", "value": "secret"}})
-    host.ask("POST", "/v1/commands", {"commands": [["SET", "other:k", "secret"]]})
+    host.ask("POST", "/v1/buckets/other/entry?key=k", {"edit": {"action": "save", "value": "secret"}}, host.page)
+    host.ask("POST", "/v1/commands", {"commands": [["SET", "other:k", "secret"]]}, host.page)
     assert host.lines() == ["KV.PUT other:k ok", "KV.DEL other:k ok", "POST editEntry other:k ok", "SET other:k ok"]
+
+
+def test_an_applications_commands_over_http_are_logged_only_in_an_audited_bucket(host: Host) -> None:
+    host.ask("POST", "/v1/commands", {"commands": [["SET", "other:k", "secret"], ["SET", "b:k", "secret"]]})
+    assert host.lines() == ["SET b:k ok"]
+
+
+def test_an_edit_of_the_empty_key_is_logged(host: Host) -> None:
+    assert host.ask("POST", "/v1/buckets/b/entry?key=", {"edit": {"action": "save", "value": "secret"}}) == 204
+    assert host.lines() == ["POST editEntry b: ok"]
 
 
 def test_bulk_commands_name_only_their_first_keys_and_no_value(host: Host, tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """`quorate history` lists each version of a key once, whatever has changed it."""
 
 import json
+import shlex
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -107,6 +108,11 @@ def test_versions_have_their_times_and_expiries(story: Story) -> None:
 def test_an_item_of_a_deleted_table_is_found_by_its_key(story: Story) -> None:
     *written, (_, last) = story.changes("dynamodb.orders", "alice", "17.0")
     assert [value["total"] for _, value in written[:2]] == [1, 2] and last is None
+
+
+def test_the_suggested_search_finds_the_lines_of_an_item(story: Story) -> None:
+    advice = story.cluster.cli("history", "dynamodb.orders", "alice", "17.0", *story.key).stderr.decode()
+    assert shlex.split(advice.rpartition("grep")[2]) == ["-F", 'key="dynamodb.orders:alice 17" ']
 
 
 def test_the_text_escapes_values_and_names_who_has_flushed(story: Story) -> None:

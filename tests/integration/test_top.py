@@ -56,6 +56,7 @@ def test_top_names_python_and_dynamodb_clients(cluster: Cluster) -> None:
     for entry in top["slow_commands"]:
         parts_ms = [part for name, part in entry["parts"].items() if name.endswith("_ms")]
         assert sum(parts_ms) == pytest.approx(entry["duration_ms"])
-    assert b"sync-shop" in cluster.output("top", "--wait", "0")
+    text = cluster.output("top", "--wait", "0")
+    assert b"sync-shop" in text and b" hot-item " in text
     with pytest.raises(quorate.CallerError):
         quorate.connect(address, client_name="two words")

@@ -1,9 +1,9 @@
 """Formats the lines of the audit log. Their logger, `quorate.audit`, ignores `log_level`."""
 
-import json
 import logging
 from typing import Final
 
+from quorate.interface.audit_fields import format_field
 from quorate.net.address import without_passwords
 
 VALUE_LENGTH_MAX: Final = 256
@@ -20,15 +20,9 @@ def host_of(address: str) -> str:
 def write_log_line(level: int, event: str, **fields: str) -> None:
     """Write one line to the log. `fields` may contain untrusted text. A `key` stays whole, for searches."""
     shown = {name: text if name == "key" else _shorten(text) for name, text in fields.items()}
-    text = " ".join([f"{name}={_quote_if_needed(value, name == 'key')}" for name, value in shown.items()])
+    text = " ".join([format_field(name, value) for name, value in shown.items()])
     log.log(level, "%s %s", event, text, extra={"fields": {"event": event, **shown}, "is_frequent": event == "write"})
 
 
 def _shorten(text: str) -> str:
     return without_passwords(text[: 4 * VALUE_LENGTH_MAX])[:VALUE_LENGTH_MAX]
-
-
-def _quote_if_needed(value: str, keeps_unicode: bool) -> str:
-    is_readable = value.isprintable() and (keeps_unicode or value.isascii())
-    is_plain = value and is_readable and set(value).isdisjoint(' "=\\')
-    return value if is_plain else json.dumps(value, ensure_ascii=not is_readable)

@@ -15,10 +15,10 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorate.api.audit_lines import host_of, write_log_line
-from quorate.base.keyspace import canonical_name
 from quorate.base.limits import MIB
 from quorate.base.ports import Scheduler
 from quorate.data.keys import Key
+from quorate.data.tables.item_names import readable_name
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.interface.client_tools import Tool
 from quorate.metadata.users import Account
@@ -125,8 +125,7 @@ class WriteLog:
                 return
             run.named_count += 1
         if is_audited or tool is not None:
-            name = canonical_name(*key).decode(errors="backslashreplace")
-            fields = {"command": command, "key": name, "result": result.value}
+            fields = {"command": command, "key": readable_name(*key), "result": result.value}
             write_log_line(logging.INFO, "write", user=account.name, address=address, **fields)
 
     def _bulk_run_of(self, user: str, host: str) -> _BulkRun:

@@ -30,12 +30,8 @@ class ItemAudit(NamedTuple):
             raise
         finally:
             if result is not None:
-                self.log.log(self.writer, [self._describe(one, result) for one in writes if one.kind != CHECK])
-
-    def _describe(self, write: Write, result: Result) -> write_log.Write:
-        """An item is named by the values of its key attributes, as `quorate history` takes them."""
-        values = " ".join([write.item[name][kind] for name, kind in write.table.key_schema])
-        return write_log.Write(self.command, (write.table.bucket, values.encode(errors="backslashreplace")), result)
+                keys = [one.key for one in writes if one.kind != CHECK]
+                self.log.log(self.writer, [write_log.Write(self.command, key, result) for key in keys])
 
 
 def _result_of(error: Failed | CallerError) -> Result:

@@ -33,6 +33,7 @@ from quorate.api.dynamodb.signature import Signature, parse_signature, verify
 from quorate.api.dynamodb.weights import count_requests
 from quorate.api.http import call as http
 from quorate.api.http.bodies import read_body, send_in_pieces
+from quorate.api.http.client_names import tool_of
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.problems import Problem
 from quorate.api.logins import Login
@@ -51,7 +52,6 @@ from quorate.data.tables.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_M
 from quorate.data.tables.storage import encode
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.upkeep import TableUpkeep
-from quorate.interface.client_tools import Tool
 from quorate.interface.reports.user_counts import UserCounts
 from quorate.metadata.access_keys import access_key, is_quorate_key
 from quorate.metadata.secrets import ClusterSecret
@@ -205,9 +205,9 @@ class Endpoint:
         counts.received_bytes += len(body)
         weight = counts.count_command()
         on_table = _first_table_sampler(counts, login, weight, len(body)) if weight else None
-        write_log, audit = server.logins.audit.writes, None
-        if write_log.has_audited_buckets or "Origin" in headers:
-            writer = Writer(login.account, connection.address, Tool.OPERATOR if "Origin" in headers else None)
+        write_log, tool, audit = server.logins.audit.writes, tool_of(headers), None
+        if write_log.has_audited_buckets or tool is not None:
+            writer = Writer(login.account, connection.address, tool)
             audit = ItemAudit(write_log, writer, headers["X-Amz-Target"].rpartition(".")[2])
 
         def run(attempt: Attempt | None) -> Operation[Reply]:

@@ -5,24 +5,21 @@ from http import HTTPStatus
 from typing import Final
 
 from quorate.api.http.call import Call, Response
+from quorate.api.http.client_names import tool_of
+from quorate.api.http.handlers.entries import requested_key
+from quorate.api.http.handlers.entry_edits import EditRequest
 from quorate.api.http.handlers.transactions import TransactionRequest, parse_key
 from quorate.api.http.problems import Problem
 from quorate.api.http.routing import Route
 from quorate.api.write_log import Result, Write, Writer
 from quorate.base.errors import CallerError
 from quorate.data.keys import Key
-from quorate.interface.client_tools import Tool
 
 _RESULTS_BY_STATUS: Final[dict[int, Result]] = {
     HTTPStatus.PRECONDITION_FAILED: Result.UNCHANGED,
     HTTPStatus.INTERNAL_SERVER_ERROR: Result.UNKNOWN,
     HTTPStatus.GATEWAY_TIMEOUT: Result.UNKNOWN,
 }
-
-
-def is_from_dashboard(route: Route, call: Call) -> bool:
-    """Only a browser sends `Origin`, and only the dashboard's passes the check of it."""
-    return route.name == "editEntry" or "Origin" in call.request.headers
 
 
 async def run_audited_write(route: Route, call: Call) -> Response:
@@ -40,8 +37,7 @@ async def run_audited_write(route: Route, call: Call) -> Response:
         raise
     finally:
         if not call.is_repeat:
-            tool = Tool.OPERATOR if is_from_dashboard(route, call) else None
-            writer = Writer(call.account, call.connection.address, tool)
+            writer = Writer(call.account, call.connection.address, tool_of(call.request.headers))
             writes = [Write(f"{route.method} {route.name}", key, result) for key in _written_keys(call)]
             call.server.logins.audit.writes.log(writer, writes, call.received_bytes())
 
@@ -53,5 +49,7 @@ def _written_keys(call: Call) -> Iterator[Key]:
                 yield parse_key(call, write)
             except CallerError:
                 return
-    elif key := call.path.get("key") or call.options.get("key"):
-        yield call.path["bucket"], key
+    elif isinstance(call.document, EditRequest):
+        yield requested_key(call)
+    elif "key" in call.path:
+        yield call.path["bucket"], call.path["key"]

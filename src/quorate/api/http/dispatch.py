@@ -15,9 +15,10 @@ import msgspec
 from aiohttp import web
 from multidict import CIMultiDict, MultiMapping
 
-from quorate.api.http.audited_writes import is_from_dashboard, run_audited_write
+from quorate.api.http.audited_writes import run_audited_write
 from quorate.api.http.bodies import send
 from quorate.api.http.call import ALONE_HEADER, Call, Request, Response, ShortResponse, await_callback, problem_response
+from quorate.api.http.client_names import tool_of
 from quorate.api.http.connection import HttpConnection, ServerState, head_too_large_problem
 from quorate.api.http.direct import DirectRequest
 from quorate.api.http.escapes import unescape
@@ -151,7 +152,7 @@ class Dispatcher:
     def _start_handler(self, route: Route, call: Call) -> Awaitable[Response]:
         if call.need is Need.ACTION:
             return self._run_audited_action(route, call)
-        if call.need is Need.WRITE and (self._write_log.has_audited_buckets or is_from_dashboard(route, call)):
+        if call.need is Need.WRITE and (self._write_log.has_audited_buckets or tool_of(call.request.headers)):
             return run_audited_write(route, call)
         return route.handler(call)
 

@@ -12,8 +12,9 @@ from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import names_text, show_document, show_line, show_table, size_text
+from quorate.data.tables.item_names import readable_key
 from quorate.interface.calls.reports import ShowTop
-from quorate.interface.reports.activity import TOP_ENTRIES_MAX, HotKey, NodeLoad, SlowEntry, TopDocument
+from quorate.interface.reports.activity import TOP_ENTRIES_MAX, HotKey, LargeKey, NodeLoad, SlowEntry, TopDocument
 from quorate.interface.reports.usage import BucketUsage, UserUsage
 from quorate.metadata.workers import by_host
 
@@ -76,10 +77,8 @@ def top_command(limit: int, wait: int, all_workers: bool, cluster: Cluster, as_j
 
 
 def _print_rankings(document: TopDocument, limit: int, all_workers: bool) -> None:
-    hot = [
-        (one.bucket, one.key, _rate_text(one.reads_per_s), _rate_text(one.writes_per_s)) for one in document.hot_keys
-    ]
-    large = [(one.bucket, one.key, one.type, size_text(one.size_bytes)) for one in document.large_keys]
+    hot = [(*_name_of(one), _rate_text(one.reads_per_s), _rate_text(one.writes_per_s)) for one in document.hot_keys]
+    large = [(*_name_of(one), one.type, size_text(one.size_bytes)) for one in document.large_keys]
     _print_hosts(document.nodes, all_workers)
     _print_usage(document.buckets, document.users)
     _print_ranking("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
@@ -92,11 +91,14 @@ def _print_rankings(document: TopDocument, limit: int, all_workers: bool) -> Non
         show_line(f"These nodes did not answer, and are not included: {names_text(document.missing)}.", "! ")
 
 
+def _name_of(found: HotKey | LargeKey) -> tuple[str, bytes]:
+    return found.bucket, readable_key(found.bucket.encode(), found.key_base64)
+
+
 def _print_key_clients(hot_keys: list[HotKey], limit: int) -> None:
     uses = sorted([(hot, one) for hot in hot_keys for one in hot.clients], key=lambda use: -use[1].requests_per_s)
     rows = [
-        (hot.bucket, hot.key, one.name, one.address, one.user, _rate_text(one.requests_per_s))
-        for hot, one in uses[:limit]
+        (*_name_of(hot), one.name, one.address, one.user, _rate_text(one.requests_per_s)) for hot, one in uses[:limit]
     ]
     if rows:
         _print_ranking(

@@ -13,6 +13,7 @@ from aiohttp import web
 
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, json_response
+from quorate.api.http.client_names import tool_of
 from quorate.api.http.documents import Name, bytes_of, name_of
 from quorate.api.http.handlers.admin import caller_of
 from quorate.api.http.handlers.retries import run_once
@@ -24,7 +25,6 @@ from quorate.api.resp.server import RespServer
 from quorate.api.sockets import SocketlessTransport
 from quorate.base.errors import CallerError
 from quorate.base.reply_codes import ReplyCode
-from quorate.interface.client_tools import Tool
 from quorate.interface.previews.stakes import Stake, is_covered_by, make_preview
 
 REPLY_BYTES_MAX: Final = 256 * 1024
@@ -127,7 +127,7 @@ async def _run_on_new_connection(call: Call, commands: list[list[bytes]]) -> web
             )
         connection.gave_up = call.connection.presence.gave_up
         connection.log_in(call.login)
-        connection.state.tool = Tool.OPERATOR
+        connection.state.tool = tool_of(call.request.headers)
         # QUIT makes the server close the connection after the last reply.
         connection.data_received(b"".join(map(replies.bulks, [*commands, [b"QUIT"]])))
         while not transport.closed.is_set():

@@ -15,7 +15,7 @@ from msgspec.structs import asdict
 
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.keyspace import split_name, split_storage_key, storage_key
-from quorate.base.plain_text import printable, printable_line
+from quorate.base.plain_text import printable, printable_line, quote_shell_word
 from quorate.cli.common.options import key_bytes, write_bytes
 from quorate.cli.connections.cluster_clock import ClusterClock
 from quorate.cli.connections.link import Cluster, node_options
@@ -34,9 +34,11 @@ from quorate.cli.recovery.verification import termination_as_interrupt, verified
 from quorate.cli.selection.key_selection import parse_bucket
 from quorate.cli.selection.key_sets import temporary_table
 from quorate.cli.selection.time_window import parse_second, second_zone_notice
+from quorate.data.tables.item_names import readable_name
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import checked_item
 from quorate.dynamo.requests import GetResult
+from quorate.interface.audit_fields import format_field
 from quorate.interface.backups.history import Interval, utc_text
 from quorate.metadata.table_names import BUCKET_PREFIX, DESCRIPTION_KEY
 from quorate.server.backups.clouds import SCHEMES
@@ -83,8 +85,8 @@ def history_command(
     """List the versions of KEY with their times and values, the oldest first. It needs `quorate backup --history`.
 
     For a table's item, KEY is its partition key. Several writes within a second may count as one. The command reads
-    all changes since the last backup before --since. With --from, it needs no running cluster. To learn who wrote a
-    version, search the nodes' audit logs for key=BUCKET:KEY.
+    all changes since the last backup before --since. With --from, it needs no running cluster. Its last line shows
+    how to find the writers in the audit log, which has applications' writes only in a bucket with audit=true.
 
     With --json, each line has `time`, `change`, `value` in full as for `diff`, and any `expires`. `change` is written,
     deleted, expired or evicted, or for the whole bucket flushed or replaced. `by` may then name the command and its
@@ -118,6 +120,8 @@ def history_command(
     if not has_versions and not history.caveats:
         raise NotFound(f"the history has no version of this key {span}")
     show_message(f"read the history {span}", err=True)
+    pattern = quote_shell_word(format_field("key", readable_name(*name)) + " ")
+    show_message(f"to find the writers, search each host's log: grep -F {pattern}", err=True)
     return INCOMPLETE if history.caveats else OK
 
 
