@@ -13,6 +13,7 @@ mypyc restricts the modules in src/quorate/compiled_modules.txt:
 - Annotate unchecked arguments from users as `object`. Otherwise the compiled code raises its own `TypeError` first.
 - Do not write an endless generator expression, which mypyc turns into a list, or a `NamedTuple` with a field of type
   `object`, which fails on import.
+- Give a `sum` of floats the start `0.0`, or mypyc may take the result for an `int`.
 - Do not wait inside an `except` block. If the coroutine is closed there, the thread's exception state is corrupted.
 - Do not rely on `RecursionError`: compiled calls do not count towards the limit.
 - Leave out modules that are mostly coroutines, unless they are very hot. Each `await` becomes pages of C.

@@ -99,7 +99,7 @@ class Division:
         by_member = self._ms_by_member
         queue_us = int(1000 * self._queue_ms)
         disk_us = int(1000 * self._disk_ms)
-        hosts_us = int(1000 * sum(by_member.values()))
+        hosts_us = int(1000 * sum(by_member.values(), 0.0))
         work_us = max(0, round(1000 * (ended_ms - arrived_ms)) - queue_us - disk_us - hosts_us)
         waited_for = name_of(max(by_member, key=lambda member: by_member[member])) if hosts_us else None
         return TimeParts(queue_us / 1000, disk_us / 1000, hosts_us / 1000, work_us / 1000, waited_for)
