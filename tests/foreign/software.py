@@ -1,6 +1,6 @@
 """Lists software that expects Redis, the packages that its tests install, and which of those tests Quorate refuses.
 
-docs/build/redis-libraries.md has a row for each. The tests are functions of the programs in `programs/`.
+docs/reference/tested-software.md has a row for each. The tests are functions of the programs in `programs/`.
 """
 
 import re
@@ -14,7 +14,7 @@ _TEST_NAME_PATTERN = re.compile(r"^(?:export )?(?:async )?(?:def|function) (test
 @dataclass(frozen=True)
 class Software:
     title: str
-    """The name in docs/build/redis-libraries.md."""
+    """The name in docs/reference/tested-software.md."""
     program: str
     """The program's file name in `programs/`."""
     packages: str

@@ -75,7 +75,7 @@ def test_each_library_passes_its_checks_or_gets_the_documented_error(
     if refusal is None:
         assert done.returncode == 0, done.stdout
     else:
-        assert done.returncode, f"{test} works now: remove it from `refused`, and from docs/build/redis-libraries.md"
+        assert done.returncode, f"{test} works now: remove it from `refused` and docs/reference/tested-software.md"
         assert refusal in done.stdout, done.stdout
         pytest.xfail(refusal)
 

@@ -31,7 +31,7 @@ def test_the_documented_command_syntax_lists_every_option(name: str, options: di
 
 
 def test_the_manual_lists_the_tested_libraries_with_their_failing_features() -> None:
-    lines = (DOCS / "build" / "redis-libraries.md").read_text(encoding="utf-8").splitlines()
+    lines = (DOCS / "reference" / "tested-software.md").read_text(encoding="utf-8").splitlines()
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line.count("|") == 4]
     assert {title: bool(fails) for title, _, fails in rows[2:]} == {
         software.title: bool(software.refused) for software in TESTED_SOFTWARE
