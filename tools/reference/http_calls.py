@@ -16,8 +16,9 @@ _KEY_DOCUMENT: Final = """
 - `context` covers the siblings, and any deletions. A put replaces only those, and without a context nothing. A `DELETE`
   of the key takes it as `Quorate-Context`.
 - `siblings` lists the values, oldest first. A put has one, or none to delete.
-- `expires` is when the last sibling expires (RFC 3339), or `null` for never. If a put omits it or leaves it unchanged,
-  the key [keeps its TTL](../build/keys.md#ttls), and a bucket's TTL starts again. `?ttl=` overrides it.
+- `expires` is when the last sibling expires (RFC 3339), or `null` for never. It is read-only: a put with a context
+  [keeps the key's TTL](../build/keys.md#ttls), and `?ttl=` sets a new one. Without `?ttl=`, a put that changes
+  `expires` gets 400. If the key follows its bucket's TTL, a put ignores `expires`, and that TTL starts again.
 
 A sibling has a `content_type`, a `last_modified` that puts ignore, and its value in one of three fields:
 

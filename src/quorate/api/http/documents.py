@@ -68,8 +68,8 @@ class ValueDocument(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 class KeyDocument(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A key's values: none, one or several. A read has all three fields, and `expires` is null for never.
 
-    A put has one sibling, or none to delete. It replaces the values that `context` covers, and without one nothing. If
-    `expires` is absent or as it was read, the key keeps its TTL.
+    A put has one sibling, or none to delete. It replaces the values that `context` covers, and without one nothing. It
+    can repeat or omit `expires`, but only `?ttl=` changes the key's TTL.
     """
 
     context: str = ""

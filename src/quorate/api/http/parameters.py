@@ -166,7 +166,7 @@ TTL = _ttl_parameter(
     "Seconds until the value expires; 0: never. By default, a put with a `Quorate-Context`, or an `ETag` in "
     "`If-Match`, keeps the key's TTL, and any other gets the bucket's."
 )
-DOCUMENT_TTL = _ttl_parameter("Seconds until the value expires; 0: never. It overrides the document's `expires`.")
+DOCUMENT_TTL = _ttl_parameter("Seconds until the value expires; 0: never. Without it, a context keeps the TTL.")
 COLLECTION_TTL = _ttl_parameter(
     "Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays."
 )

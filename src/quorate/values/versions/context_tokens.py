@@ -4,7 +4,6 @@ A token is base64url, without padding, of: version (1 byte) ‖ msgpack of the c
 detects truncated tokens, and is not a signature. The empty context is the empty token. A get of an absent key still
 returns a token that is not empty. Some HTTP clients drop empty headers, and the put would then have no context, and
 replace everything. In version 2, the msgpack is compressed with zlib, so that many counter totals fit into a header.
-A token may end in a suffix with a fact about its read, which is no part of the context.
 
 Invariants:
 - Every token that is encoded can be decoded, and its length is checked before decoding.
@@ -14,7 +13,6 @@ Invariants:
 Rejected: keeping contexts on the node, because every node must accept every context, even after a restart.
 """
 
-import re
 import zlib
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Sequence
@@ -35,7 +33,6 @@ from quorate.values.versions.retention import SHORT_LIST_MAX
 
 ALONE_SUFFIX: Final = ".alone"
 _ALONE_SUFFIX: Final = ALONE_SUFFIX.encode()
-_SUFFIX_PATTERN: Final = re.compile(rb"\.(alone|[0-9]{1,20})\Z")
 _TOKEN_VERSION: Final = b"\x01"
 _COMPRESSED_VERSION: Final = b"\x02"
 _CHECKSUM_BYTES: Final = 4
@@ -93,27 +90,14 @@ def reply_token(context: Context, is_alone: bool) -> bytes:
     return token + _ALONE_SUFFIX if is_alone else token
 
 
-def with_shown_expiry(token: str, expiry_ms: int) -> str:
-    """Add the expiry that a read has shown, if its bucket has set it. A context holds only a key's own."""
-    return f"{token}.{expiry_ms}"
-
-
-def shown_expiry_of(token: str) -> int | None:
-    """The expiry that `with_shown_expiry` has added to a valid `token`, if any."""
-    suffix = token.partition(".")[2]
-    return int(suffix) if suffix.isdigit() else None
-
-
 def _token_of(payload: bytes) -> bytes:
     packed: bytes = payload + _checksum(payload)
     return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_BASE64URL)  # The slice drops the padding.
 
 
-def decode_context(given: str | bytes) -> Context:
-    """Decode a token. Raises `CallerError` if it is malformed."""
-    token = given if isinstance(given, bytes) else given.encode("ascii", "replace")
-    if b"." in token:
-        token = _SUFFIX_PATTERN.sub(b"", token)
+def decode_context(token: str | bytes) -> Context:
+    """Decode `token`. Raises `CallerError` if it is malformed."""
+    token = token.removesuffix(_ALONE_SUFFIX) if isinstance(token, bytes) else token.removesuffix(ALONE_SUFFIX)
     if not token:
         return EMPTY_CONTEXT
     if len(token) > CONTEXT_TOKEN_BYTES_MAX:
@@ -131,9 +115,10 @@ def decode_context(given: str | bytes) -> Context:
     return renumbered_context(context) if is_format_1(packed) else context
 
 
-def _payload_of(token: bytes) -> bytes:
+def _payload_of(token: str | bytes) -> bytes:
     try:
-        packed = a2b_base64(token.translate(_FROM_BASE64URL) + b"=" * (-len(token) % 4), strict_mode=True)
+        text = token.encode("ascii") if isinstance(token, str) else token
+        packed = a2b_base64(text.translate(_FROM_BASE64URL) + b"=" * (-len(text) % 4), strict_mode=True)
     except ValueError:
         raise CallerError(f"malformed context: not base64url without padding; {_BAD_CONTEXT_ADVICE}") from None
     payload = packed[:-_CHECKSUM_BYTES]

@@ -1,7 +1,6 @@
 """The read and the put of a key as one document, at `…/keys/{key}/siblings`."""
 
 import json
-from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -9,8 +8,9 @@ import pytest
 
 from quorate.api.http import json_values
 from quorate.api.http.direct import parse_head
-from quorate.api.http.handlers.siblings import format_timestamp
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.base.limits import HTTP_PIECE_BYTES
+from quorate.values.consensus import next_values
 from quorate.values.requests import PutRequest
 from tests.support.clusters.redis_cluster import RedisCluster
 from tests.support.clusters.small_cluster import SmallCluster
@@ -25,8 +25,8 @@ KINDS = ["siblings", "lww", "none"]
 class Shop(RedisCluster):
     """A cluster whose key `b:k` is read and written as a document."""
 
-    def __init__(self, *properties: str, size: int = 3) -> None:
-        super().__init__(*properties, size=size, anti_entropy=False)
+    def __init__(self, *properties: str, **options: Any) -> None:
+        super().__init__(*properties, size=3, anti_entropy=False, **options)
 
     def ask(self, method: str, path: str, body: bytes = b"", *headers: str, node: int = 0) -> Reply:
         request = encode_request(method, f"keys/k{path}", body, *headers)
@@ -118,7 +118,7 @@ def test_a_lone_host_that_cannot_read_still_takes_a_put() -> None:
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_put_keeps_the_expiry_that_was_read_unless_it_changes_it(conflicts: str) -> None:
+def test_a_put_keeps_the_expiry_that_was_read_unless_it_names_a_ttl(conflicts: str) -> None:
     shop = Shop(f"conflicts={conflicts}")
     shop.write(shop.read(), 0, query="?ttl=100")
     shop.world.run(2_000)
@@ -126,13 +126,29 @@ def test_a_put_keeps_the_expiry_that_was_read_unless_it_changes_it(conflicts: st
     shop.write(read, 1)
     shop.write({"context": shop.read()["context"]}, 2)
     assert (shop.contents(), shop.read()["expires"]) == ([2], read["expires"])
-    later = format_timestamp(int(datetime.fromisoformat(read["expires"]).timestamp() * 1000) + 50_000)
-    shop.write(shop.read() | {"expires": later.replace("Z", "000+00:00")}, 3)
-    assert shop.read()["expires"] == later
+    assert shop.write(shop.read() | {"expires": read["expires"].replace("Z", "000+00:00")}, 3).status == 204
     shop.write(shop.read(), 4, query="?ttl=10")
     assert shop.ttl() == 10
-    shop.write(shop.read() | {"expires": None}, 5)
+    shop.write(shop.read(), 5, query="?ttl=0")
     assert (shop.contents(), shop.ttl()) == ([5], -1)
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_put_that_changes_expires_is_refused(conflicts: str) -> None:
+    shop = Shop(f"conflicts={conflicts}")
+    for commands in ("GET b:k", "SET b:k 1", "EXPIRE b:k 100", "PERSIST b:k", "DEL b:k", "INCR b:k"):
+        shop.call(shop.first, commands)
+        read = shop.read()
+        assert shop.write(read | {"expires": "2100-01-01T00:00:00Z"}, 2).status == 400, commands
+        assert shop.read()["siblings"] == read["siblings"]
+
+
+def test_the_null_of_an_earlier_read_removes_no_ttl() -> None:
+    shop = Shop()
+    document = shop.read()
+    document["context"] = shop.write(document, 1, query="?ttl=100").headers["Quorate-Context"]
+    assert shop.write(document, 2).status == 400
+    assert shop.ttl() == 100
 
 
 def test_an_unchanged_expiry_does_not_undo_an_expire_since_the_read() -> None:
@@ -154,8 +170,29 @@ def test_the_ttl_of_a_bucket_starts_again_with_each_put(conflicts: str) -> None:
         shop.world.run(2_000)
         read["context"] = shop.write(read, value).headers["Quorate-Context"]
         assert (shop.contents(), shop.ttl()) == ([value], 100)
-    shop.write(shop.read() | {"expires": None}, 3)
+    assert shop.read()["context"] == shop.ask("GET", "").headers["Quorate-Context"]
+
+
+@pytest.mark.parametrize("conflicts", KINDS)
+def test_a_put_drops_a_ttl_that_its_bucket_no_longer_has(conflicts: str) -> None:
+    shop = Shop(f"conflicts={conflicts}", "ttl=100")
+    shop.write(shop.read(), 0)
+    shop.call(shop.first, "KV.BUCKET b ttl=0")
+    read = shop.read()
+    assert read["expires"] is not None
+    assert shop.write(read, 1).status == 204
     assert shop.ttl() == -1
+
+
+@pytest.mark.sources
+def test_a_leader_of_the_last_release_drops_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Such a leader neither keeps a TTL nor puts it into a context.
+    monkeypatch.setattr(next_values, "_own_expiry_ms", lambda record, now_ms: -1)
+    shop = Shop("conflicts=none", level=LEVEL_0_18 - 1)
+    shop.write({}, 0, query="?ttl=100")
+    got = shop.ask("GET", "/siblings")
+    assert shop.write({"context": got.headers["ETag"].strip('"')}, 1).status == 204
+    assert shop.read()["expires"] == got.json()["expires"]
 
 
 def test_an_expiry_beyond_the_year_9999_is_kept() -> None:

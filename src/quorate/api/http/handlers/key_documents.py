@@ -4,10 +4,12 @@ Invariants:
 - A JSON value passes through as bytes, and is never decoded and encoded again.
 - A put replaces only what its context covers. Where the key can keep no sibling, a put without a context requires that
   the key is absent. Only `lww` with a context, or an If-… header, can replace more.
-- A put that repeats the `expires` of its read is an ordinary put with a context. So a bucket's TTL starts again, and a
-  concurrent EXPIRE still counts. To recognise that, the read's context includes the expiry that it has shown.
+- A put's `expires` never changes what is written. As in every put, only the context and `?ttl=` decide the TTL.
 
-Rejected: choosing this form by `Accept` on the key's own path, because a generated client has one type for each call.
+Rejected:
+- Choosing this form by `Accept` on the key's own path, because a generated client has one type for each call.
+- Storing a put's `expires`. A document that is sent back would then stop its bucket's TTL from starting again, and the
+  null of an absent key would remove a TTL.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -32,13 +34,13 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, HTTP_PIECE_BYTES
 from quorate.base.reply_codes import describe_large_value
 from quorate.data.keys import condition_for
-from quorate.data.ttls import BUCKET, NEVER, TTL_MS_MAX, with_expiry
+from quorate.data.ttls import BUCKET, NEVER
 from quorate.data.typed import typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed, siblings_of
 from quorate.dynamo.versions.record import Context, Sibling
 from quorate.values.requests import PutRequest
-from quorate.values.versions.context_tokens import decode_context, shown_expiry_of, with_shown_expiry
+from quorate.values.versions.context_tokens import decode_context
 from quorate.values.versions.contexts import longest_lived
 
 _HEADERS: Final = {"Content-Type": JSON_TYPE, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
@@ -49,6 +51,9 @@ _RAW_GAP: Final = msgspec.Raw(_GAP)
 _UNICODE_ESCAPE: Final = b"\\u"
 _MASKED_ESCAPE: Final = b"\\/\xff"
 """Hides a `_UNICODE_ESCAPE` from msgspec. It is reversible, because UTF-8 never has this byte."""
+_CHANGED_EXPIRY_ERROR: Final = (
+    "a put cannot change `expires`. Leave it out to keep the key's TTL, or set one with ?ttl=SECONDS (0: never)"
+)
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _Moment = Annotated[datetime, msgspec.Meta(tz=True)]
 _encode: Final = msgspec.json.Encoder().encode
@@ -58,14 +63,10 @@ async def get_siblings(call: Call) -> Response:
     found = await call.perform(lambda session: typed_reads.get_whole(session, call.key))
     context, siblings = found.context, siblings_of(found)
     token, headers = header_token(call, context), _HEADERS.copy()
-    expiry_ms = NEVER
     if siblings:
         headers["ETag"] = f'"{condition_tag(call, context, token)}"'
-        expiry_ms = (siblings[0] if len(siblings) == 1 else longest_lived(siblings)).expiry_ms
-    if expiry_ms != NEVER and context.own_expiry_ms == BUCKET:
-        token = with_shown_expiry(token, expiry_ms)
     values = [_document_of(context.key_hash, one) for one in siblings]
-    document = KeyDocument(context=token, siblings=values, expires=_format_expiry(expiry_ms))
+    document = KeyDocument(context=token, siblings=values, expires=_format_expiry(_expiry_of(siblings)))
     embedded = [one.value for one, value in zip(siblings, values, strict=True) if value.json is _RAW_GAP]
     parts = _fill_gaps(_encode(document), embedded)
     if sum(map(len, parts)) <= HTTP_PIECE_BYTES:
@@ -94,6 +95,10 @@ def _fill_gaps(document: bytes, values: list[bytes]) -> list[bytes]:
     return parts
 
 
+def _expiry_of(siblings: list[Sibling]) -> int:
+    return longest_lived(siblings).expiry_ms if siblings else NEVER
+
+
 def _format_expiry(expiry_ms: int) -> str | None:
     return None if expiry_ms == NEVER else format_timestamp(expiry_ms)
 
@@ -105,7 +110,6 @@ async def put_siblings(call: Call) -> Response:
     seen = decode_context(document.context)
     _check_context(call, seen, conditional)
     request = PutRequest(*call.key, context=seen, operation=call.options.get("Quorate-Operation", 0))
-    bucket_expiry_ms = shown_expiry_of(document.context)
     match document.siblings:
         case []:
             request = replace(request, delete=True)
@@ -113,19 +117,14 @@ async def put_siblings(call: Call) -> Response:
             request = _with_value(request, value, call.server.value_bytes_max)
             if "ttl" in call.options:
                 request = replace(request, ttl_ms=call.options["ttl"])
-            elif document.expires is not UNSET:
-                shown_ms = bucket_expiry_ms or max(NEVER, seen.own_expiry_ms)
-                request = _with_changed_expiry(request, document.expires, shown_ms, call.server.clock.wall_ms())
+            elif document.expires is not UNSET and await _is_changed_expiry(call, seen, document.expires):
+                raise CallerError(_CHANGED_EXPIRY_ERROR)
         case _:
             raise CallerError("a put takes one sibling, or none to delete. Merge the siblings that you have read")
     keeps_siblings = call.store.bucket_properties(request.bucket).conflicts == "siblings"
     if is_typed(request.content_type) or not (keeps_siblings or document.context):
         request = replace(request, condition=condition_for(seen))
-    response = await write_and_respond(call, request, conditional)
-    if bucket_expiry_ms and isinstance(response, ShortResponse):
-        # The client may send its document again, with this context.
-        response.headers["Quorate-Context"] = with_shown_expiry(response.headers["Quorate-Context"], bucket_expiry_ms)
-    return response
+    return await write_and_respond(call, request, conditional)
 
 
 def _decode(body: bytes) -> KeyDocument:
@@ -174,14 +173,18 @@ def _bytes_and_type(document: ValueDocument) -> tuple[bytes, str]:
     return given[0]
 
 
-def _with_changed_expiry(request: PutRequest, expires: str | None, shown_ms: int, now_ms: int) -> PutRequest:
-    """Give `request` the expiry in `expires`, unless that is the one that its client has read."""
+async def _is_changed_expiry(call: Call, seen: Context, expires: str | None) -> bool:
+    """True if the read that has returned `seen` has certainly shown another expiry."""
     expiry_ms = NEVER if expires is None else _parse_timestamp(expires)
-    if _format_expiry(expiry_ms) == _format_expiry(shown_ms):  # The format cannot express the latest expiries.
-        return request
-    if expiry_ms > now_ms + TTL_MS_MAX:
-        raise CallerError("`expires` is over 100 years away. For a value that never expires, send null")
-    return with_expiry(request, expiry_ms, now_ms)
+    if seen.own_expiry_ms != BUCKET or not seen.clock:
+        # The format cannot express the latest expiries.
+        return _format_expiry(expiry_ms) != _format_expiry(max(NEVER, seen.own_expiry_ms))
+    # A context does not hold the expiry that a bucket's TTL has set.
+    if expiry_ms <= call.server.clock.wall_ms() or call.store.bucket_properties(call.path["bucket"]).ttl:
+        return False
+    # The bucket may have had a TTL when the value was written.
+    found = await call.perform(lambda session: typed_reads.get_whole(session, call.key))
+    return found.context.clock == seen.clock and _expiry_of(siblings_of(found)) != expiry_ms
 
 
 def _parse_timestamp(text: str) -> int:
@@ -189,6 +192,6 @@ def _parse_timestamp(text: str) -> int:
         unix_ms = (msgspec.convert(text, _Moment) - _EPOCH) // timedelta(milliseconds=1)
     except msgspec.ValidationError:
         unix_ms = 0
-    if unix_ms <= 0:  # The unset time of Go, in the year 1, would silently make the value expire.
-        raise CallerError("`expires` must be null, or a time after 1970 with a zone, such as 2030-01-31T12:00:00Z")
+    if unix_ms <= 0:
+        raise CallerError(_CHANGED_EXPIRY_ERROR)
     return unix_ms

@@ -21,9 +21,10 @@ from quorate.api.http.handlers.conditions import has_entity_tag, is_conditional,
 from quorate.api.http.handlers.siblings import condition_tag, header_token, respond_to_get
 from quorate.api.http.problems import Problem
 from quorate.base.byte_scans import is_object_or_array
+from quorate.base.feature_level import LEVEL_0_18
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
-from quorate.data.ttls import BUCKET, inherits_ttl, with_seen_expiry
+from quorate.data.ttls import BUCKET, inherits_ttl, with_expiry, with_seen_expiry
 from quorate.data.typed import conditional_puts, typed_puts, typed_reads
 from quorate.data.typed.json_check import check_json
 from quorate.data.typed.typed_values import is_typed
@@ -82,6 +83,12 @@ async def _put_typed(session: Session, request: PutRequest) -> PutResult:
     return await typed_reads.with_whole_before(session, (request.bucket, request.key), result)
 
 
+async def _with_stored_expiry(call: Call, put: PutRequest) -> PutRequest:
+    """A leader of 0.17.0 neither keeps a TTL nor adds it to a context. If the key changes first, the put fails."""
+    found = await call.perform(lambda session: session.get(call.key))
+    return with_expiry(put, found.own_expiry_ms, call.server.clock.wall_ms())
+
+
 async def write_and_respond(call: Call, request: PutRequest, conditional: bool) -> Response:
     """Write under the request's If-… headers if it is `conditional`. Otherwise the put's own condition and context
     apply, unless a header gives the context."""
@@ -93,6 +100,8 @@ async def write_and_respond(call: Call, request: PutRequest, conditional: bool) 
         inherits = names_version and not request.delete and inherits_ttl(context, request.ttl_ms)
         put = replace(request, condition=condition, context=context, inherits_expiry=inherits)
         put = with_seen_expiry(put, call.server.clock)
+        if inherits and put.ttl_ms == BUCKET and call.store.level() < LEVEL_0_18 and call.uses_consensus:
+            put = await _with_stored_expiry(call, put)
         if put.operation and "Quorate-Retry-Age" in call.options:
             put = replace(put, repeated=True, age_ms=call.options["Quorate-Retry-Age"])
         if condition and not call.uses_consensus:
