@@ -155,7 +155,4 @@ def by_time(sibling: Sibling) -> tuple[int, Actor, int]:
     return (sibling.time, sibling.actor, sibling.counter)
 
 
-FOREIGN_CONTEXT_ERROR: Final = (
-    "this context belongs to another key. Pass a context from a get or put of this key, or none to replace all its "
-    "values"
-)
+FOREIGN_CONTEXT_ERROR: Final = "this context belongs to another key. Pass one from a get or put of this key"
