@@ -36,6 +36,8 @@ TIMEOUT_MS: Final = 1_000
 SYNC_WAIT_MS: Final = 500
 TALLIES_PER_STEP: Final = 2_048
 ROUNDS_MAX: Final = 4
+COMPARISONS_MAX: Final = 3
+"""Writes in flight make replicas differ for a moment. A difference that lasts may be one of missed writes."""
 OUTLIERS_MAX: Final = 16
 DOMINANT_SHARE: Final = 0.6
 
@@ -92,20 +94,18 @@ class Sizes:
     async def _survey_healthy(
         self, age_ms_max: int, among: tuple[bytes, ...], may_estimate: bool
     ) -> dict[int, SizesReply]:
-        """Like `survey`, but without the demoted members. Empty if there are none, or if they are
-        needed: to count a partition, or to decide between replicas that differ although no write is under way."""
+        """Like `survey`, but without the demoted members. Empty if there are none, or if they are needed: to count a
+        partition, or to decide between replicas that differ."""
         view, peers = self._view, self._peers
         others = needed_members(view, peers, view.listed(ALL_BUCKETS, among))
         if not view.serves or others == list(filter(peers.usable, view.other_numbers)):
             return {}
         members = sorted([self._ports.number, *others])
-        ask = partial(self._ask, members, age_ms_max, among, may_estimate, not age_ms_max)
-        found = await ask()
-        if _outliers(found):
-            first, found = found, await ask()
-            if _held_keys(found) == _held_keys(first):
-                return {}
-        return found if self._able_to_count(found, among) == members else {}
+        for _ in range(COMPARISONS_MAX):
+            found = await self._ask(members, age_ms_max, among, may_estimate, not age_ms_max)
+            if not _outliers(found):
+                return found if self._able_to_count(found, among) == members else {}
+        return {}
 
     async def survey(
         self,
@@ -130,7 +130,7 @@ class Sizes:
                     rest = [member for member in able if member != outlier]
                     able = rest if self._have_all_partitions(rest, among) else able
             if able == members:
-                return {member: found[member] for member in members}
+                return found
             members = able
         return {}
 
@@ -141,7 +141,8 @@ class Sizes:
             SizesAsk, members=members, age_ms_max=age_ms_max, among=among, may_estimate=may_estimate, compares=compares
         )
         others = [member for member in members if member != self._ports.number]
-        return await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
+        found = await answers_with_own(self._peers, others, ask, TIMEOUT_MS, self._answer)
+        return {member: found[member] for member in members if member in found}  # This node may be an outlier.
 
     def _able_to_count(self, replies: dict[int, SizesReply], among: tuple[bytes, ...]) -> list[int]:
         """A read-only member misses writes, so it counts only if the others lack some partition."""
@@ -222,10 +223,6 @@ class Sizes:
                 resume(False)
 
         return not self._peers.has_withdrawn and await within(self._ports, Wait(wait), SYNC_WAIT_MS, late=False)
-
-
-def _held_keys(replies: dict[int, SizesReply]) -> dict[int, object]:
-    return {member: reply.keys_by_replicas for member, reply in replies.items()}
 
 
 def _outliers(replies: dict[int, SizesReply]) -> list[int]:
