@@ -109,6 +109,19 @@ def test_writes_that_one_near_replica_has_missed_are_listed_and_counted():
         cluster.world.run(1_000)  # For the read repair.
 
 
+def test_a_count_under_load_has_the_writes_that_one_near_replica_has_missed():
+    cluster = Hosts(anti_entropy=False)
+    cluster.move_away(3)
+    cluster.isolate(1)
+    cluster.timed(2, "MSET " + " ".join(f"b:k{number} v" for number in range(100)))
+    lose_hints(cluster, 2)
+    cluster.heal()
+    cluster.world.run(6_000)
+    for number in range(8):
+        cluster.world.at(number, partial(cluster.client(2).send, f"SET b:new{number} v"))
+    assert 100 <= cluster.counted_keys(1)[0] <= 108
+
+
 def test_a_far_host_is_asked_if_it_is_needed():
     cluster = Hosts()
     cluster.timed(1, "KV.FEED ON b")
@@ -209,6 +222,27 @@ def test_a_far_sentinel_master_hands_over_and_is_no_replica(as_redis):
     assert far not in {int(cluster.timed(node, ask)[0][1]) - 7400 for node in cluster.nodes}
     replicas, trips = cluster.timed(near, "SENTINEL REPLICAS mymaster")
     assert len(replicas) == 1 and str(7400 + far) not in str(replicas) and trips == 0
+
+
+def test_nodes_that_disagree_on_a_far_host_name_one_successor_of_the_sentinel_master():
+    cluster, ask = Hosts(), "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"
+
+    def master_at(node):
+        return int(cluster.timed(node, ask)[0][1]) - 7400
+
+    recovered = master_at(1)
+    master = master_at(cluster.move_away(recovered))
+    (restarted,) = cluster.nodes.keys() - {recovered, master}
+    cluster.moved.clear()
+    cluster.run_until(lambda: not cluster.nodes[recovered].peers.detector.demoted, step_ms=500)
+    cluster.kill(restarted)
+    cluster.come_back(restarted)
+    cluster.servers[restarted] = server_of(cluster, restarted)
+    cluster.world.run(3_000)
+    assert master_at(restarted) == master
+    cluster.kill(master)
+    cluster.world.run(2_000)
+    assert master_at(recovered) == master_at(restarted)
 
 
 # --- All hosts move apart

@@ -306,11 +306,17 @@ class MasterChoice:
             resume(None)
 
     def _choose_successor(self, watched: list[Member]) -> Member | None:
-        """Return the first ready candidate, and claim the role if that is this node."""
+        """Return the first ready candidate, and claim the role if that is this node.
+
+        A node that steps aside, because it has been sick or far, claims the role for its choice. That one may not know
+        of the sickness, and each would wait for the other's claim.
+        """
         chosen = next((member for member in watched if self._is_ready(member.number)), None)
         silent = [number for number, report in self._reports.items() if not report.has_answered]
         if silent and host_votes(watched).is_majority(silent):
             return chosen if self.master in (None, chosen) or self._down_ticks >= _MINORITY_WAIT_TICKS else None
-        if chosen is not None and chosen.number == self._store.self_number():
+        own = self._store.self_number()
+        steps_aside = self._is_ready_here() and not self._store.is_fit_to_lead(own)
+        if chosen is not None and (chosen.number == own or steps_aside):
             self.claim = Claim(self.claim.epoch + 1, chosen.number)
         return chosen
