@@ -93,6 +93,14 @@ def test_a_log_file_that_is_deleted_during_a_copy_is_still_copied(
     assert rows_in(tmp_path / "copy")[Space.DATA] == 1
 
 
+@pytest.mark.extended
+def test_a_copy_without_a_flush_has_the_latest_writes(engine: RocksDbEngine, tmp_path: Path) -> None:
+    engine.write([(Space.DATA, bytes(8), b"v"), (Space.HINTS, bytes(8), b"v")])
+    engine.copy_to(tmp_path / "copy", flushes=False)
+    assert not any((tmp_path / "store" / "rocksdb").glob("*.sst"))
+    assert rows_in(tmp_path / "copy") == {Space.DATA: 1, Space.HINTS: 1}
+
+
 @pytest.mark.slow
 def test_a_database_copy_is_retried_if_it_lacks_a_table_file(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
