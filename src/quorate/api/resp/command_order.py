@@ -53,8 +53,8 @@ def run(connection: RespConnection, command: Command, arguments: list[bytes]) ->
         name = connection.state.canonical_name_of(arguments[1]) if connection.state.database else arguments[1]
         lane = hashed_part(name)
         tagged = b"" if len(lane) == len(name) else name
-        may_join = command.is_increment and tickets.precedes_its_expire(connection, arguments[1])
-        if may_join or not pipeline.key_order.free(lane) or (tagged and tickets.expects_neighbours(connection)):
+        has_neighbour = not pipeline.key_order.free(lane) or (tagged != b"" and tickets.expects_neighbours(connection))
+        if has_neighbour or (command.is_increment and tickets.precedes_its_expire(connection, arguments[1])):
             _run_in_pipeline(connection, command, arguments)
             return
     facts = facts_alone(connection, command, arguments)
