@@ -8,7 +8,6 @@ from quorate.adapters.storage.rocksdb_options import PINNED_BUFFERS_MAX, WRITE_B
 from quorate.api import logins
 from quorate.base import limits
 from quorate.cli.nodes import local_cluster
-from quorate.client.calls.exclusive import BLOCKED_CALLS_MAX
 from quorate.client.policy.window import WINDOW_BYTES
 from quorate.client.wire.protocol import LARGE_BYTES
 from quorate.dynamo.ring import buckets
@@ -119,9 +118,8 @@ _CONNECTIONS: Final = (
     ("Synchronous Python client", f"{limits.SOCKETS_PER_NODE_MAX} connections per node", "One call on each."),
     ("Asynchronous Python client", f"{limits.CALLS_IN_FLIGHT_MAX} calls in flight",
      f"{limits.CALLS_WAITING_MAX:,} more can wait. Further calls are refused."),
-    ("Its pops and stream reads that wait", f"{limits.BLOCKED_CALLS_MAX} at nodes", "Further ones poll every second."),
-    ("Pops that wait", "One connection each",
-     f"An asynchronous Python client has up to {BLOCKED_CALLS_MAX}. Further ones queue, beyond their `timeout`."),
+    ("Its pops and stream reads that wait", f"{limits.BLOCKED_CALLS_MAX} at nodes",
+     "Each has a connection. Further ones poll every second."),
     ("Large calls of a Python client", f"{_size(WINDOW_BYTES)} in flight",
      f"Further requests and replies over {_size(LARGE_BYTES)} wait."),
     ("Subscriptions", f"{limits.SUBSCRIPTIONS_MAX:,} per client", ""),
