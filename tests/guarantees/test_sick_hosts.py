@@ -4,15 +4,19 @@ import pytest
 
 from quorate.base.errors import StorageError
 from quorate.base.feature_level import LEVEL_0_17, LEVEL_0_18
+from quorate.base.read_only import Cause
 from quorate.cli.inspection.problems import problems_of
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import PROBATION_MS
+from quorate.dynamo.repair.messages import TreeRoots
 from quorate.interface.membership import Join
 from quorate.interface.reports.documents import ClusterDocument
+from quorate.node.admin.plans.driver import OLD_REPLICA_WAIT_MS
 from quorate.node.common.health.messages import DistanceProbe, HostState, StateNotice
 from quorate.node.common.health.verdict import Sickness
 from tests.support.clusters.membership_cluster import MembershipCluster, joining
 from tests.support.clusters.redis_cluster import RedisCluster
+from tests.support.clusters.slow_syncs import slow_down_disks
 from tests.support.clusters.table_cluster import TableCluster, item
 from tests.support.protocols.cluster_client import ClusterClient, server_of
 from tests.support.protocols.partial_replies import typed
@@ -83,6 +87,11 @@ def break_writes(cluster, number):
     cluster.world.run(500)
 
 
+def fill_disk(cluster, number):
+    cluster.engines[number].free = 0.0
+    cluster.nodes[number].read_only_mode.enter(Cause.DISK_FULL, "the disk is full")
+
+
 # --- Distance
 
 
@@ -129,6 +138,8 @@ def test_a_far_host_returns_and_later_takes_its_lead_back(size):
         "EXPIRE b:n{} 99",
         "SET b:lock{} v NX PX 1500",
         "SET b:held{} v NX EX 60",
+        "SET b:lock{0} v NX PX 9000; DEL b:lock{0}",
+        "SET b:lock{0} v NX PX 9000; EVAL return(redis.call('get',KEYS[1]))and(redis.call('del',KEYS[1])) 1 b:lock{0}",
     ],
 )
 def test_a_far_host_coordinates_no_write_of_the_near_hosts(line):
@@ -301,9 +312,11 @@ def test_a_ring_change_does_not_wait_for_a_host_that_cannot_write(conflicts, com
     assert status_of(cluster, 1).members[2].report.disk_state == "unwritable"
 
 
-def test_a_table_is_created_beside_a_host_that_cannot_write():
+@pytest.mark.cheap_cases
+@pytest.mark.parametrize("fault", [break_writes, fill_disk])
+def test_a_table_is_created_beside_a_host_that_cannot_write(fault):
     cluster = TableCluster()
-    break_writes(cluster, 3)
+    fault(cluster, 3)
     began_ms = cluster.world.now_ms
     cluster.create()
     assert cluster.world.now_ms - began_ms < 500
@@ -327,6 +340,45 @@ def test_a_host_that_cannot_write_forwards_until_the_ring_changes():
     assert role_of(cluster, 3) == "slave"
     cluster.call(1, "KV.BUCKET c ttl=60; wait 500")
     assert cluster.nodes[1].peers.unusable() == [3]
+
+
+# --- Changes of a quorum
+
+
+@pytest.mark.cheap_cases
+@pytest.mark.parametrize("fault", ["hints for a slow disk", "full disk"])
+def test_a_change_of_r_ends_beside_a_replica_that_cannot_compare_its_data(fault):
+    cluster = RedisCluster(size=3, partitions=1024)
+    if fault == "full disk":
+        fill_disk(cluster, 1)
+    else:
+        slow_down_disks(cluster, [1], 500)
+        write_for(cluster, 2, 4_000)
+        cluster.isolate(1)
+        ClusterClient(cluster, server_of(cluster, 2)).pipeline(*[f"SET b:{number} v" for number in range(1_600)])
+        cluster.heal()
+        cluster.world.run(500)
+    cluster.call(2, "KV.BUCKET c r=3")
+    cluster.run_until(lambda: cluster.stage(2) is None, limit_ms=OLD_REPLICA_WAIT_MS + 6_000)
+    assert cluster.nodes[2].view.bucket(b"c").r == 3
+
+
+def test_a_change_of_n_waits_for_a_new_replica_with_a_full_disk():
+    cluster = RedisCluster("n=2", size=3)
+    fill_disk(cluster, 1)
+    cluster.call(2, f"KV.BUCKET b n=3; wait {2 * int(OLD_REPLICA_WAIT_MS)}; PING")
+    assert cluster.nodes[2].view.bucket(b"b").n == 2
+
+
+def test_healthy_replicas_compare_their_data_with_each_other_for_a_change_of_r():
+    cluster = RedisCluster(size=3, anti_entropy=False)
+    cluster.talking.update(cluster.nodes)
+    cluster.delay_ms[1] = FAR_MS
+    write_for(cluster, 1, 10_000)
+    cluster.sent.clear()
+    cluster.call(2, "KV.BUCKET c r=3")
+    cluster.until_steady()
+    assert {target for _, target, message in cluster.sent if type(message) is TreeRoots} == {2, 3}
 
 
 # --- Cuts

@@ -36,7 +36,8 @@ The rule is tight: with one source or one confirmation fewer, the tests find a s
 **If the plan changes N, R, W to n, r, w**, a write needs W of O and w of A, and a read R of O or r of A. P may fail, so
 *every* replica of A bootstraps from o − W + 1 of O, counting itself. Version 2 needs k = max(a − r + 1, w) of them to
 have finished. Then fewer than r of A lack an old write, which covers s → 2, 3, and at least w hold it, which covers
-several plans. The other cases are unchanged. Beyond k, the plan waits for reachable members and for joining ones.
+several plans. The other cases are unchanged. Beyond k, the plan waits for joining members and reachable ones, but only
+briefly for those of O.
 
 **A region that becomes a bucket's first** bootstraps from the previous first region, as A does from O. It already
 stores the bucket, so the plan does not wait for an unreachable member once a majority of A has finished.
@@ -102,12 +103,14 @@ def may_advance(
     bootstrapped: Mapping[int, int],
     quorums: Sequence[Quorum],
     down: Collection[int] = (),
+    spares_old_replicas: bool = False,
 ) -> StageBlocker | None:
     """Return what the plan's next stage is waiting for, or None if it may be decided now.
 
     `confirmed` maps each member to the newest ring version that it has stored. `bootstrapped` maps each member to the
     last plan whose data it has copied, identified by `Transition.began`. Both values only grow, so outdated ones can
     only delay the plan. `quorums` are those of all buckets. `down` are the members that this node cannot reach.
+    With `spares_old_replicas`, a replica that stays is awaited only if the proof needs it.
     """
     transition = placements.transition
     assert transition is not None, "a steady ring has no next stage"
@@ -125,7 +128,8 @@ def may_advance(
     unfilled: dict[int, bool] = {}
     partitions = 0
     for pair, count, concerned in _affected_replica_sets(placements, quorums):
-        missing = _awaited_bootstraps(placements, pair, whole, spared, concerned)
+        skipped = [*spared, *pair[0]] if spares_old_replicas else spared
+        missing = _awaited_bootstraps(placements, pair, whole, skipped, concerned)
         unfilled.update(dict.fromkeys(missing, True))
         partitions += count if missing else 0
     if unfilled:
@@ -202,7 +206,7 @@ def _unfilled_replicas(
 ) -> list[int]:
     """Return the new replicas in `pair` that must still bootstrap. `whole` are the members that have finished.
 
-    If only n, r or w changes, the unreachable members in `spared` are skipped once enough others have finished.
+    If only n, r or w changes, the members in `spared` are skipped once enough others have finished.
     """
     before, after = pair
     newcomers = [number for number in after if number not in before and number not in whole]

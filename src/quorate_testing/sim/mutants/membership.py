@@ -40,10 +40,10 @@ _WHY_THESE_OPTIONS: Final = "members must change, which few seeds do by default"
     _WHY_THESE_OPTIONS,
 )
 def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
-    def may_advance(placements: Any, confirmed: Any, filled: Any, quorums: Any, down: Any = ()) -> Any:
+    def may_advance(placements: Any, confirmed: Any, filled: Any, *others: Any) -> Any:
         began = placements.transition.began
         every = {member.number: began for member in placements.ring.members}
-        return genuine(placements, confirmed, every, quorums, down)
+        return genuine(placements, confirmed, every, *others)
 
     genuine = patches.replace(driver, "may_advance", may_advance)
 

@@ -56,6 +56,9 @@ UNSOLICITED_REPORT_ID: Final = 0
 DELAY_PER_VOTER_RANK_MS: Final = 2_000.0
 """A voter waits this long for each reachable voter that comes earlier, before it advances or aborts a plan."""
 PROGRESS_TIMEOUT_MS: Final = 1_000
+OLD_REPLICA_WAIT_MS: Final = 10_000.0
+"""How long a change of n, r or w waits for an old replica that it does not need. A slow or full disk may never
+finish."""
 LEAVER_WAIT_MS: Final = 60_000.0
 """How long the last stage waits for an unreachable member that the plan removes."""
 JOINING_NODE_WAIT_MS: Final = 10_000.0
@@ -193,7 +196,7 @@ class PlanDriver(Component):
                     bootstrapped[number] = max(bootstrapped.get(number, 0), standing.bootstrapped[1])
         down = self._peers.unusable()
         joint, quorums = self._view.joint, self._view.quorums
-        waiting = may_advance(joint, confirmed, bootstrapped, quorums, down)
+        waiting = may_advance(joint, confirmed, bootstrapped, quorums, down, self._plan_age_ms() >= OLD_REPLICA_WAIT_MS)
         if waiting is None and self._view.converting is not None and joint.transition is not None:
             converting = tuple(
                 number for number in self._view.names if bootstrapped.get(number) != joint.transition.began

@@ -116,7 +116,7 @@ class NodeAntiEntropy(AntiEntropy):
         return plan is not None and self._view.has_members_as_in(plan.began - 1)
 
     async def _exchange_for_bucket_plan(self) -> float | None:
-        for peer in filter(self._shares_partitions_with, self._view.other_numbers):
+        for peer in filter(self._shares_partitions_with, self._peers.demoted_last(self._view.other_numbers)):
             awaits_hints = self._view.is_near(peer) and self._is_delivering_hints_to(peer)
             is_ready = self._peers.usable(peer) and not (awaits_hints or self._parts.read_only_mode.reason)
             is_due = is_ready and self._has_bucket_plan() and self._plan_bootstrap.urgent
