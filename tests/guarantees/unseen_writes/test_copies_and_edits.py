@@ -310,10 +310,29 @@ def test_a_merge_of_siblings_keeps_the_ttl_and_leaves_one_value_if_it_is_repeate
     assert cluster.call(cluster.first, on_numbered_key(0, "TTL @")) > 0
 
 
-@each_always_writable_kind
-def test_the_console_does_not_save_a_string_without_a_majority(conflicts: str) -> None:
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_a_save_without_a_majority_keeps_the_ttl_and_the_value_of_the_other_side(is_alone: bool) -> None:
+    cluster = tagged_cluster("when_alone=accept") if is_alone else tagged_cluster()
+    cluster.call(cluster.first, on_numbered_key(0, "SET @ old EX 500"))
+    save = save_operation(cluster, 0, b"mine")
+    cluster.part(cluster.first, *([] if is_alone else [cluster.fallback]))
+    cluster.call(cluster.second, on_numbered_key(0, "wait 12000; SET @ theirs KEEPTTL"))
+    for expected in (True, False):  # The repeat adds no sibling.
+        result = start_edit(cluster, cluster.first, 0, save)
+        cluster.run_until(partial(bool, result))
+        assert result == [expected]
+    assert cluster.call(cluster.first, on_numbered_key(0, "TTL @")) > 0
+    cluster.heal()
+    cluster.world.run(5_000)
+    assert {one.value for one in cluster.get(cluster.second, b"{k}0").siblings} == {b"mine", b"theirs"}
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize(("conflicts", "creation"), [("lww", "SET @ old"), ("siblings", "INCR @")])
+def test_a_save_that_could_lose_a_write_needs_a_majority(conflicts: str, creation: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    cluster.call(cluster.first, on_numbered_key(0, "SET @ old"))
+    cluster.call(cluster.first, on_numbered_key(0, creation))
     edit = save_operation(cluster, 0, b"new")
     cluster.part(cluster.first, cluster.fallback)
     result = start_edit(cluster, cluster.first, 0, edit)

@@ -27,6 +27,7 @@ from quorate.data.types.streams import entries as stream_entries
 from quorate.data.types.streams.stored import Id, Stream
 from quorate.dynamo.versions.record import Context
 from quorate.dynamo.versions.record_types import VersionVector
+from quorate.dynamo.versions.version_vectors import covers
 from quorate.storage.element_types import Elements
 from quorate.values.elements.changes import (
     ALWAYS,
@@ -60,7 +61,11 @@ from quorate.values.versions.contexts import own_expiry_of
 
 async def save_string(session: Session, key: Key, value: bytes, content_type: str, seen: Context | None) -> bool:
     """Replace the string, counter or siblings that were read with the context `seen`, or create the key if that is
-    None. Returns False, and writes nothing, if any client has written a value or deleted the key since."""
+    None. Returns False, and writes nothing, if any client has written a value or deleted the key since.
+
+    Only a majority can check that. Without one, a bucket with siblings takes a put with the context, which keeps the
+    values that it has not seen. A counter does not, because the increments of others would be added to the new value.
+    """
     session.database.check_value(value)
     check_json(value, content_type)
     found = await session.get_before_write(key)
@@ -69,17 +74,29 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     context = found.context if seen is None else seen
     if not is_same_bucket_epoch(context.key_hash, found.context.key_hash):
         return False
-    if len(found.siblings) == 1 and session.coordinates_edits(key):
-        # Unlike a condition, this guard tolerates a change of the TTL, and the new value gets that TTL.
-        return await _put_if_unchanged(
-            session, key, COUNTER, context.clock, (string_with_type(value, content_type), KEEP_EXPIRY_CHANGE)
-        )
     request = string_put(key, value, content_type, own_expiry_of(found.siblings), session.now_ms(), context)
     if session.is_consensus_key(key):
         condition = IF_ABSENT if seen is None else IF_UNCHANGED
         return (await session.put(replace(request, context=seen, condition=condition))).done
-    if seen is None:
+    try:
+        return await _put_string_if_unchanged(session, request, context, len(found.siblings))
+    except Failed as error:
+        keeps_siblings = session.store.bucket_properties(key[0]).conflicts == "siblings"
+        if error.failure.kind != "unavailable" or not keeps_siblings or context.marks or found.context.marks:
+            raise
+    if not all(covers(context.clock, *one.dot) for one in found.siblings):
+        return False
+    return (await session.put(replace(request, keeps_expiry=found.found))).done
+
+
+async def _put_string_if_unchanged(session: Session, request: PutRequest, seen: Context, siblings: int) -> bool:
+    """Replace the key's `siblings` values in an always-writable bucket."""
+    if siblings == 0:
         return await generic.create(session, request)
+    if siblings == 1:
+        # Unlike a condition, this guard tolerates a change of the TTL, and the new value gets that TTL.
+        changes = (string_with_type(request.value, request.content_type), KEEP_EXPIRY_CHANGE)
+        return await _put_if_unchanged(session, (request.bucket, request.key), COUNTER, seen.clock, changes)
     return (await conditional_puts.put(session, replace(request, condition=IF_UNCHANGED))).done
 
 
