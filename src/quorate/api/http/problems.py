@@ -126,13 +126,7 @@ def _problem_of_kind(failure: Failure, caller: str) -> Problem:
         case "overloaded":
             return overloaded(failure.message, failure.retry_after_ms, missing)
         case "unknown":
-            return Problem(
-                "outcome-unknown",
-                f"{failure.message}; read the key, or if the request had a Quorate-Operation, repeat it with a "
-                "Quorate-Retry-Age",
-                outcome="unknown",
-                missing=missing,
-            )
+            return Problem("outcome-unknown", failure.message, outcome="unknown", missing=missing)
 
 
 def overloaded(message: str, retry_after_ms: int, missing: list[str] | None = None) -> Problem:
