@@ -154,6 +154,18 @@ def test_a_plan_warns_of_a_candidate_that_has_only_just_stopped():
     assert warning.startswith("n4")
 
 
+def test_a_preview_warns_before_lists_become_unusable_and_they_return_afterwards():
+    cluster = PreviewCluster()
+    cluster.run("KV.BUCKET a conflicts=none")
+    cluster.run("RPUSH a:jobs 1", "KV.DROP a")
+    changes = ("a conflicts=lww", "a conflicts=default", "a conflicts=none", "b conflicts=lww")
+    assert [len(cluster.stakes(f"KV.BUCKET {one}")) for one in changes] == [1, 1, 0, 0]
+    for line in ("KV.BUCKET a conflicts=siblings", "KV.SWAP ROLLBACK a", "KV.BUCKET a conflicts=none"):
+        cluster.run(line)
+        cluster.until_steady()
+    assert call(cluster, "LRANGE", "a:jobs", "0", "-1") == [b"1"]
+
+
 def test_siblings_that_are_only_kept_for_a_rollback_are_refused_with_a_remedy_that_works():
     cluster = PreviewCluster()
     for value in ("milk", "tea"):

@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.steps import Wait
 from quorate.data.failures import Failed
 from quorate.data.tables import protection
-from quorate.dynamo.ring.buckets import DEFAULTS, DROP_SIBLINGS
+from quorate.dynamo.ring.buckets import DEFAULTS, DROP_SIBLINGS, USE_DEFAULT
 from quorate.interface.calls import access, backups, buckets, members, restores
 from quorate.interface.calls.call import AdminCall
 from quorate.interface.previews.property_changes import property_stakes
@@ -34,6 +34,10 @@ _FIXED_WARNINGS: Final[dict[type, str]] = {
     backups.StopHistory: "Changes are no longer archived, so a restore cannot go to any later second",
 }
 """The calls whose consequence does not depend on the cluster's state."""
+_ALWAYS_WRITABLE_WARNING: Final = (
+    "Transactions on several keys will be refused. Lists and streams, also those kept for a rollback, stay stored, but "
+    "cannot be used until conflicts is none again"
+)
 
 
 async def stakes_of_call(call: AdminCall[Any], caller: Caller) -> list[Stake]:
@@ -88,7 +92,16 @@ async def _change_stakes(bucket: bytes, changes: Mapping[str, str], caller: Call
     stakes = await property_stakes(partial(_ask, caller), bucket, changes, lambda: clock.wall_ms() / 1000)
     if changes.get(DROP_SIBLINGS, "").lower() == "true":
         stakes.append(Stake("Each key loses all but its latest sibling, also among the keys kept for a rollback"))
+    if "conflicts" in changes and await _becomes_always_writable(bucket, changes["conflicts"], caller):
+        stakes.append(Stake(_ALWAYS_WRITABLE_WARNING))
     return stakes
+
+
+async def _becomes_always_writable(bucket: bytes, conflicts: str, caller: Caller) -> bool:
+    defaults = await _ask(caller, buckets.ShowDefaults())
+    before = await _ask(caller, buckets.ShowBucket(bucket)) if bucket else defaults
+    after = defaults.conflicts if bucket and conflicts == USE_DEFAULT else conflicts
+    return before.uses_consensus and after != "none"
 
 
 async def _ask[R](caller: Caller, call: AdminCall[R]) -> R:
