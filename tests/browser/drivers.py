@@ -28,6 +28,7 @@ class Traffic:
     def __init__(self, driver: Any) -> None:
         self.errors: list[str] = []
         self.urls: list[str] = []
+        self.status_by_url: dict[str, int] = {}
         self.has_network_changed = False
         """True if Chromium has aborted a request, as it does whenever another test adds a network interface."""
         self._since_ms = 0.0
@@ -41,6 +42,7 @@ class Traffic:
     def forget(self) -> None:
         """Drop all events until now, including those that are still on their way from the browser."""
         self._since_ms = time.time() * 1_000
+        self.status_by_url = {}
         self.has_network_changed = False
         self.take()
 
@@ -60,8 +62,10 @@ class Traffic:
 
     def _on_response(self, event: dict[str, Any]) -> None:
         url, status = event["response"]["url"], event["response"]["status"]
-        # The browser answers 401 with its password.
-        if status >= 400 and status != 401 and event["timestamp"] >= self._since_ms:
+        if event["timestamp"] < self._since_ms:
+            return
+        self.status_by_url[url] = status
+        if status >= 400 and status != 401:  # The browser answers 401 with its password.
             self.errors.append(f"{url} has a status of {status}")
 
     def _on_failure(self, event: Any) -> None:
