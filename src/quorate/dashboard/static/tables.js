@@ -19,6 +19,7 @@ const COLUMNS_MAX = 30;
 const PREVIEW_LETTERS = 200;
 const POLL_MS = 3000;
 const COUNT_POLL_MS = 30000; // Counting scans the items.
+const SELECT = /^(\s|--.*\n|\/\*((?!\*\/)[\s\S])*\*\/)*select\b/i; // The page repeats such a statement.
 const itemCount = h("span");
 const statements = new Map(); // What the user has typed, by table.
 let current = null; // The table's description.
@@ -169,7 +170,7 @@ function query() {
 
 function run(request) {
   if (result?.running && !result.isRead) return; // A double click must not repeat a write.
-  result = { request, items: [], isRead: /^(\s|--.*\n|\/\*[\s\S]*?\*\/)*select\b/i.test(request.Statement) };
+  result = { request, items: [], isRead: SELECT.test(request.Statement) };
   say(byId("items-result"), "");
   load(result);
 }
