@@ -37,7 +37,7 @@ NO_REMEDY: Final = Remedy()
 def check_remedy(remedy: Remedy, stopped: bool) -> None:
     """Raise `CallerError` if there is a remedy, although no member is declared lost."""
     if remedy != NO_REMEDY and not stopped:
-        raise CallerError("--delete-bucket and --accept-partial-transactions need --stopped")
+        raise CallerError("deleting buckets or accepting partial transactions is only for a member declared stopped")
 
 
 class Region(msgspec.Struct, frozen=True):

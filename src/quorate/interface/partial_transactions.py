@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import bucket_name
-from quorate.base.plain_text import quote_shell_word
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import side_of
@@ -42,6 +41,15 @@ class Survey(NamedTuple):
     lost_disks: str = ""
     """A warning that members have lost their disks, or empty. It blocks any membership change, because new replicas
     would get incomplete copies."""
+
+
+class Refusal(NamedTuple):
+    """Why a membership change is refused, and the fields of a `Remedy` that would let it begin."""
+
+    reason: str
+    options: tuple[str, ...] = ()
+    delete_buckets: tuple[str, ...] = ()
+    """The value for the option of that name."""
 
 
 class AffectedBuckets(NamedTuple):
@@ -172,7 +180,7 @@ def apply_remedy(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
         return begun
     for name in names:
         if not begun.read_table().properties(name).uses_consensus:
-            raise CallerError(f"{format_bucket_names([name])} has no transactions. Leave it out of --delete-bucket")
+            raise CallerError(f"{format_bucket_names([name])} has no transactions, so it need not be deleted")
     return replace(begun, used_bucket_epochs=begun.bucket_epochs.deleted(names, begun.ring.version))
 
 
@@ -182,15 +190,13 @@ def remedy_warnings(remedy: Remedy) -> list[str]:
     return found + ["transactions may remain half-applied"] * remedy.accept_partial_transactions
 
 
-def refusal_reasons(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]:
-    """Return the reason to refuse the membership change that starts with the ring `begun`; empty if there is none."""
+def find_refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> Refusal | None:
+    """Return the refusal of the membership change that starts with the ring `begun`, if there is one."""
     if survey.lost_disks:
-        return [survey.lost_disks]
+        return Refusal(survey.lost_disks)
     transition = begun.ring.transition
-    if transition is None or not transition.stopped:
-        return []
-    if remedy.accept_partial_transactions:
-        return []
+    if transition is None or not transition.stopped or remedy.accept_partial_transactions:
+        return None
     members = {member.number: member.name for member in transition.before.members}
     silent = [members[number] for number in survey.silent if number in members]
     unfilled = [members[number] for number in survey.unfilled if number in members]
@@ -199,7 +205,7 @@ def refusal_reasons(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> l
     deleted = remedy.bucket_names()
     names = [name for name in _affected_buckets(begun, survey) if name not in deleted]
     if not names:
-        return []
+        return None
     reasons = ["The lost members may have the only copy of some of their writes"]
     if unfilled:
         reasons.append(
@@ -207,7 +213,7 @@ def refusal_reasons(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> l
         )
     if silent:
         reasons.append(f"{', '.join(silent)}: not answering, so any conflicts=none bucket may have had transactions")
-    return [_refusal_message(names, reasons)]
+    return _refusal_for(names, reasons, remedy)
 
 
 def _affected_buckets(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
@@ -256,12 +262,11 @@ def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[
     return found | {name: ANY for name in names if min(generations.entry(name).kept()) < all_before}
 
 
-def _refusal_message(names: list[bytes], reasons: list[str]) -> str:
-    shown = names[:BUCKETS_NAMED_MAX]
-    ways = ["`--accept-partial-transactions` to keep the keys as they are"]
-    if DEFAULTS not in names:
-        options = " ".join(f"--delete-bucket={quote_shell_word(name)}" for name in shown)
-        ways.insert(0, f"`{options}` to delete all their keys, and then restore a backup")
+def _refusal_for(names: list[bytes], reasons: list[str], remedy: Remedy) -> Refusal:
     where = f"transactions could remain half-applied in {format_bucket_list(names)}"
-    advice = f"Bring the lost members back. Otherwise use the command line, and add {'; or add '.join(ways)}"
-    return f"{where}. {'. '.join(reasons)}. {advice}"
+    text = f"{where}. {'. '.join(reasons)}. Bring the lost members back, or accept partial transactions"
+    if DEFAULTS in names:
+        return Refusal(text, ("accept_partial_transactions",))
+    further = [name.decode(errors="backslashreplace") for name in names[:BUCKETS_NAMED_MAX]]
+    options = ("delete_buckets", "accept_partial_transactions")
+    return Refusal(f"{text}, or delete all keys there", options, (*remedy.delete_buckets, *further))

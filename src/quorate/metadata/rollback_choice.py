@@ -10,7 +10,9 @@ from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.metadata.undo import KeptVersions
 from quorate.metadata.undo_losses import change_text, loss_text, losses_in, shown_name
 
-_AMBIGUOUS_ERROR: Final = "nothing was changed: name a bucket, or give --latest or an --id from `quorate bucket list`"
+_AMBIGUOUS_ERROR: Final = (
+    "nothing was changed: name a bucket or an id from `quorate bucket list`, or run `quorate bucket rollback --latest`"
+)
 _LIST_ADVICE: Final = "`quorate bucket list` shows what can be undone"
 
 
@@ -31,8 +33,8 @@ def undo_to_roll_back(versions: KeptVersions, name: bytes, wanted: int = 0) -> i
         later = [key for key, one in undos.items() if key > entry.changed and one.by.is_flush and one.keys != 0]
         if name == ALL_BUCKETS and later:
             raise CallerError(
-                "nothing was changed: --all could mean a flush, or the restore before it. "
-                f"{_advice_for(versions, max(later))}. After that, --all undoes the restore"
+                "nothing was changed: a rollback of all buckets could mean a flush, or the restore before it. "
+                f"{_advice_for(versions, max(later))}. After that, a rollback of all buckets undoes the restore"
             )
         return 0
     number = entry.undo
@@ -69,7 +71,7 @@ def _later_change(versions: KeptVersions, number: int) -> str:
         loss = max(later, key=lambda one: one.id)
         return _later_change(versions, loss.id) or loss_text(loss)
     if epochs.swapped > number:
-        return "the latest change is a load or restore. To undo that, name its bucket, or give --all"
+        return "the latest change is a load or restore. To undo that, name its bucket, or roll back all buckets"
     for name, entry in versions.entries().items() if number else ():
         if entry.live > number and not versions.undo_s(name):
             return f"the latest flush or deletion, of '{shown_name(name)}', has kept no keys"
@@ -85,7 +87,7 @@ def _require_whole(number: int, undo: Undo) -> None:
     if undo.is_partial:
         raise CallerError(
             "nothing was changed: the flush cannot be undone, because it deleted the always-writable buckets key "
-            f"by key. To bring back only the others: quorate bucket rollback --id {number}"
+            f"by key. To bring back only the others, run `quorate bucket rollback --id {number}`"
         )
 
 
@@ -102,7 +104,8 @@ def _require_no_other_flush_since(versions: KeptVersions, number: int) -> None:
         if not has_same_buckets or undo.by.command != undos[number].by.command:
             other = _advice_for(versions, key) if key in undos else f"Note that {loss_text(lost[key])}"
             raise CallerError(
-                f"nothing was changed: --all could mean two flushes. {other}. {_advice_for(versions, number)}"
+                f"nothing was changed: a rollback of all buckets could mean two flushes. {other}. "
+                f"{_advice_for(versions, number)}"
             )
 
 
@@ -130,7 +133,7 @@ def _why_nothing_is_kept(versions: KeptVersions, name: bytes) -> str:
         if versions.epochs.undo_of(meant) is not None:
             return f"Did you mean the bucket '{printable(meant)}'?"
     if name == ALL_BUCKETS and versions.epochs.keeps_several(name):
-        return "--all undoes only a flush, or a restore of all buckets. Name a bucket from `quorate bucket list`"
+        return "No flush or restore has covered all buckets. Name a bucket from `quorate bucket list`"
     if not versions.undo_s(name):
         return "With undo=0, as in a cache that evicts, a flush or deletion cannot be undone. Restore a backup"
     if lost := losses_in(versions.epochs, [name]):

@@ -41,7 +41,7 @@ def test_force_refuses_to_keep_half_a_transaction_until_the_operator_accepts_it(
     version = cluster.ring_now().version
     assert buckets_named_in(force_removal(cluster)) == ["b"]
     preview = cluster.call(lambda reply: cluster.nodes[2].admin.plans.preview_force(["n1", "n3", "n5"], reply))
-    assert "--delete-bucket=b" in preview.document["blocked"][0]
+    assert (preview.options, preview.delete_buckets) == (["delete_buckets", "accept_partial_transactions"], ["b"])
     assert cluster.ring_now().version == version
     assert isinstance(force_removal(cluster, remedy=ACCEPT), Admin)
     assert read_balances(cluster, "b:x", "b:y") == left
@@ -240,7 +240,8 @@ def test_force_suspects_all_buckets_if_too_many_have_had_transactions(
     kill_and_wait(cluster, EU)
     refusal = force_removal(cluster)
     assert buckets_named_in(refusal) == ["b", "c", "locks"] and "buckets with the defaults" in refusal.message
-    assert "--delete-bucket" not in refusal.message
+    preview = cluster.call(lambda reply: cluster.nodes[2].admin.plans.preview_force(["n1", "n3", "n5"], reply))
+    assert preview.options == ["accept_partial_transactions"]
 
 
 @pytest.mark.slow
@@ -250,7 +251,7 @@ def test_kv_force_and_kv_plan_validate_and_apply_the_option_to_delete_affected_b
     force = ("KV.FORCE", '["n1", "n3", "n5"]')
     assert "half-applied" in str(execute(cluster, 2, *force, "RUNNING"))
     assert "unknown field" in str(execute(cluster, 2, *force, "REMEDY", '{"accept": true}'))
-    assert "need --stopped" in str(
+    assert "declared stopped" in str(
         execute(cluster, 2, "KV.PLAN", '{"kind": "leave", "node": "n1", "remedy": {"delete_buckets": ["b"]}}')
     )
     remedy = ("REMEDY", '{"delete_buckets": ["b"]}')

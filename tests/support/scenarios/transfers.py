@@ -74,5 +74,5 @@ def read_balances(cluster: MembershipCluster, *keys: str) -> list[int | None]:
 
 def buckets_named_in(refusal: Any) -> list[str]:
     assert isinstance(refusal, Failure) and refusal.kind == "caller", refusal
-    assert "--accept-partial-transactions" in refusal.message
+    assert "half-applied" in refusal.message and "--" not in refusal.message
     return [name for name in ("b", "c", "locks", "copy") if f"'{name}'" in refusal.message]

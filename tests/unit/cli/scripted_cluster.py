@@ -57,6 +57,7 @@ class ScriptedCluster:
         self.commits: list[bytes] = []
         """The ids of the plans that were committed."""
         self.blocked: list[str] = []
+        self.options: dict[str, list[str]] = {}
         """The reasons why the plan cannot finish, as its preview lists them."""
         self.consequences: list[str] = []
         self.dies_at: tuple[int, bytes] | None = None
@@ -96,7 +97,7 @@ class ScriptedCluster:
         return encode_json_reply(self.transfers[0])
 
     def force(self, command: list[bytes]) -> bytes:
-        preview = {"warnings": ["bucket 'b' is lost"], "blocked": self.blocked}
+        preview = {"warnings": ["bucket 'b' is lost"], "blocked": self.blocked, **self.options}
         return encode_json_reply(preview) if b"PREVIEW" in command else self.tell(command)
 
     def tell(self, command: list[bytes]) -> bytes:

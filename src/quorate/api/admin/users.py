@@ -40,9 +40,10 @@ async def _set_user(call: SetUser, caller: Caller) -> dict[str, UserRights] | Fa
     if user is not None and call.change.drop_old and not call.change.force:
         use = (await _find_old_password_uses(caller, {call.name: user})).get(call.name)
         if use is not None and use.is_possible:
+            command = f"quorate user password {call.name} --drop-old --force"
             raise CallerError(
                 f"the old password of '{call.name}' stays valid, because clients may still use it. Give them the new "
-                f"password, or add --force to cut them off: {'; '.join(use.describe())}"
+                f"password, or cut them off with `{command}`: {'; '.join(use.describe())}"
             )
     return await Wait[dict[str, UserRights] | Failure](partial(caller.store.admin.call, call))
 

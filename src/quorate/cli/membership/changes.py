@@ -30,6 +30,7 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import has_taken_effect, plan_text, print_transfers, summary_text, watch_plan
+from quorate.cli.option_advice import advice_on_options
 from quorate.cli.output.tables import (
     printable_document,
     show_document,
@@ -266,7 +267,7 @@ def _plan_and_commit(
     try:
         plan = link.ask_any_member(PlanChange(change))
         if plan.blocked:
-            show_message(f"nothing was changed. {'; '.join([*plan.blocked, *_option_advice(plan)])}", err=True)
+            show_message(f"nothing was changed. {'; '.join([*plan.blocked, *advice_on_options(plan)])}", err=True)
             raise click.exceptions.Exit(ERROR)
         if not as_json:
             print_plan(printable_document(plan), summary_text(change, plan))
@@ -352,13 +353,8 @@ def print_plan(plan: PlanDocument, what: str) -> None:
     for warning in [*plan.blocked, *plan.warnings]:
         click.secho("warning: ", fg="red", bold=True, nl=False)
         show_message(warning)
-    for advice in _option_advice(plan):
+    for advice in advice_on_options(plan):
         show_message(advice)
-
-
-def _option_advice(plan: PlanDocument) -> list[str]:
-    advice = "if the node will not come back, add --stopped, which gives up the writes that only it holds"
-    return [advice] if "stopped" in plan.options else []
 
 
 def _plan_hosts(members: list[PlannedShare]) -> list[tuple[str, list[PlannedShare]]]:

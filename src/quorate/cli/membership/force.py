@@ -22,6 +22,7 @@ from quorate.cli.common.options import (
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.membership.transfers import print_transfers
+from quorate.cli.option_advice import advice_on_options
 from quorate.cli.output.tables import printable_document, show_json, show_message
 from quorate.interface.calls.members import ForceRemoval, ListMembers, PreviewForce
 from quorate.interface.calls.reports import ShowRing
@@ -105,7 +106,7 @@ def _preview_force(link: ClusterLink, lost: tuple[str, ...], remedy: Remedy) -> 
     """Return the warnings that forcing would cause, without forcing. Raises `CallerError` if it is not possible."""
     cost = link.call(PreviewForce(list(lost), remedy))
     if cost.blocked:
-        raise CallerError(f"nothing was changed: {cost.blocked[0]}")
+        raise CallerError(f"nothing was changed: {'; '.join([*cost.blocked, *advice_on_options(cost)])}")
     return cost.warnings
 
 

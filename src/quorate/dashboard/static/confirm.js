@@ -54,10 +54,10 @@ function open({ question, subject = "", notes = [], action = "Delete", isBlocked
  *
  * A request has the functions `preview(flags, outdatedId)` and `commit(preview, flags)`, and the texts of `confirmed`.
  * `details(preview)` may add elements. `flagLabels` describes the flags that a preview may offer in its `options`. Only
- * the user sets one, and then sees a new preview.
+ * the user sets one, and then sees a new preview. Its value is true, unless the preview has a field of its name.
  */
 export async function sendConfirmed(request) {
-  const flags = {};
+  let flags = {};
   let outdatedId;
   for (;;) {
     const preview = await request.preview(flags, outdatedId).catch(unsent);
@@ -68,7 +68,7 @@ export async function sendConfirmed(request) {
     const answer = notes.length ? await ask({ ...request, ...looks, notes }) : "yes";
     if (!answer) return null;
     if (answer !== "yes") {
-      flags[answer] = !flags[answer];
+      flags = answer in flags ? flagsBefore(answer, flags) : { ...flags, [answer]: preview[answer] ?? true };
       outdatedId = undefined;
       continue;
     }
@@ -81,12 +81,16 @@ export async function sendConfirmed(request) {
   }
 }
 
+/** Clearing a flag also clears those that were set after it, because they may depend on it. */
+const flagsBefore = (name, flags) =>
+  Object.fromEntries(Object.entries(flags).slice(0, Object.keys(flags).indexOf(name)));
+
 function notesOf({ details, flagLabels = {} }, preview, flags) {
   const { warnings, blocked = [], consequences = [], options = [] } = preview;
   const paragraph = (look) => (text) => h("p", { class: look }, prose(`${text.replace(/\.$/, "")}.`));
   const checkbox = ([name, label]) => {
     const on = { change: () => byId("confirm").close(name) };
-    const box = h("input", { type: "checkbox", id: `confirm-flag-${name}`, checked: Boolean(flags[name]), on });
+    const box = h("input", { type: "checkbox", id: `confirm-flag-${name}`, checked: name in flags, on });
     return h("p", {}, h("label", { class: "check" }, box, label));
   };
   return [

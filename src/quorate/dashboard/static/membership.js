@@ -15,6 +15,8 @@ const STAGES = {
 };
 const FLAG_LABELS = {
   stopped: "It has stopped for good. Do not wait for it, and give up the writes that only it holds.",
+  delete_buckets: "Delete all keys of the affected buckets for good, to restore them from a backup.",
+  accept_partial_transactions: "Accept partial transactions, and keep the keys as they are.",
 };
 let drawn = "";
 

@@ -504,6 +504,9 @@ class ForceCost(Admin, frozen=True):
     warnings: list[str]
     losses: list[Loss]
     blocked: list[str] = []
+    options: list[str] = []
+    delete_buckets: list[str] = []
+    """These three are as in a `PlanDocument`."""
 
 
 class PlannedShare(msgspec.Struct, frozen=True):
@@ -554,7 +557,10 @@ class PlanDocument(Admin, frozen=True, omit_defaults=True):
     layout_after: str = ""
     """The same digest after the change."""
     options: list[str] = []
-    """Flags that the operator may want to add to the request: `stopped`, if the member does not answer."""
+    """Fields that the operator may want to add to the request: `stopped` if the member does not answer, and
+    `delete_buckets` or `accept_partial_transactions` if transactions could remain half-applied."""
+    delete_buckets: list[str] = []
+    """The value for the option of that name."""
 
 
 def tasks_document(status: ClusterDocument) -> TasksDocument:

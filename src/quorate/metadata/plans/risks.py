@@ -135,5 +135,5 @@ def balance_warnings(partitions: int, members: int) -> list[str]:
         return []
     return [
         f"{partitions:,} partitions are too few to balance {members:,} members, which need {PARTITIONS_PER_MEMBER_MIN} "
-        "each. Use fewer nodes or workers, or restore a backup into a new cluster with more --partitions"
+        "each. Use fewer nodes or workers, or restore a backup into a new cluster with more partitions"
     ]

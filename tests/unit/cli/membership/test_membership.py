@@ -378,8 +378,10 @@ def test_the_force_command_does_not_prompt_if_it_would_be_refused(
     cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.blocked = ["transactions could remain half-applied"]
+    cluster.options = {"options": ["delete_buckets", "accept_partial_transactions"], "delete_buckets": ["a b"]}
     assert run_command(cluster, "force", "--lost", "n2") == 1
     err = capfd.readouterr().err
+    assert "--delete-bucket='a b'" in err and "--accept-partial-transactions" in err
     assert "half-applied" in err and "THIS CAN LOSE" not in err
     assert cluster.sent(b"KV.FORCE") == [[b"KV.FORCE", b'["n2"]', b"PREVIEW"]]
 

@@ -39,7 +39,7 @@ from quorate.interface.membership import (
     SwitchRegion,
     check_remedy,
 )
-from quorate.interface.partial_transactions import Survey, apply_remedy, refusal_reasons, remedy_warnings
+from quorate.interface.partial_transactions import Refusal, Survey, apply_remedy, find_refusal, remedy_warnings
 from quorate.interface.reports.documents import (
     Flow,
     ForceCost,
@@ -151,18 +151,18 @@ class Reconfiguration(Component):
         removal = _removal_options(change)
         apply_remedy(begun, removal.remedy)
         blocked = plan_obstacles(self._view, self._peers, begun, removal.stopped)
-        blocked += refusal_reasons(begun, survey, removal.remedy)
         warnings += [*self._liveness_warnings(change, found), *remedy_warnings(removal.remedy)]
         warnings += self._candidates.setting_warnings(found.after.members)
         if len(found.after.members) > len(present.ring.members):
             warnings += balance_warnings(present.ring.partitions, len(found.after.members))
-        return replace(
+        document = replace(
             document,
             warnings=warnings,
             blocked=blocked,
             bytes_unknown=stored is None and document.copies > 0,
             options=["stopped"] if self._stopped_leavers(change) and not removal.stopped else [],
         )
+        return _with_refusal(document, find_refusal(begun, survey, removal.remedy))
 
     def commit(
         self,
@@ -256,8 +256,7 @@ class Reconfiguration(Component):
         numbers = self._lost_members(lost)
         after, cost = _forced_metadata_and_loss(self._view.metadata, numbers, remedy)
         apply_remedy(after, remedy)
-        blocked = refusal_reasons(after, await self._trace_survey.run_survey(numbers, remedy), remedy)
-        return replace(cost, blocked=blocked)
+        return _with_refusal(cost, find_refusal(after, await self._trace_survey.run_survey(numbers, remedy), remedy))
 
     async def _survey_traces_for(self, change: MembershipChange) -> Survey:
         """Ask the members whether `change` could leave a transaction half applied."""
@@ -272,7 +271,7 @@ class Reconfiguration(Component):
         node."""
         numbers = [number for name in lost for number in self._members_named(name)]
         if self._ports.number in numbers:
-            raise CallerError("this node is named as lost. Run the command on another node, with --node")
+            raise CallerError("this node is named as lost. Run the command on another node")
         if not numbers:
             raise CallerError("name the members that are lost for good")
         return numbers
@@ -469,6 +468,17 @@ def _outdated_plan_error(cause: str) -> CodedError:
     return CodedError(f"{cause} since this plan was made. Make a new plan", Code.PREVIEW_OUTDATED)
 
 
+def _with_refusal[D: PlanDocument | ForceCost](preview: D, refusal: Refusal | None) -> D:
+    if refusal is None:
+        return preview
+    return replace(
+        preview,
+        blocked=[*preview.blocked, refusal.reason],
+        options=[*preview.options, *refusal.options],
+        delete_buckets=list(refusal.delete_buckets),
+    )
+
+
 def _has_pinned_buckets(metadata: ClusterMetadata) -> bool:
     return any(one.pin is not None for one in metadata.buckets.all_properties().values())
 
@@ -493,8 +503,8 @@ def _apply_and_check_remedy(begun: ClusterMetadata, survey: Survey, remedy: Reme
     Raises `CallerError` if removing lost members could leave transactions half-applied, and `remedy` does not cover
     that.
     """
-    if blocked := refusal_reasons(begun, survey, remedy):
-        raise CallerError(f"nothing was changed: {blocked[0]}")
+    if refusal := find_refusal(begun, survey, remedy):
+        raise CallerError(f"nothing was changed: {refusal.reason}")
     return apply_remedy(begun, remedy)
 
 
