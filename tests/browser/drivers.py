@@ -89,6 +89,10 @@ class Chromium(webdriver.Chrome):
         media = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
         self.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
 
+    def request_without_prompt(self, url: str) -> None:
+        """A `fetch` would wait for a password forever."""
+        self.get(url)
+
 
 class Firefox(webdriver.Firefox):
     traffic: Traffic
@@ -110,6 +114,10 @@ class Firefox(webdriver.Firefox):
         with self.context(self.CONTEXT_CHROME):
             script = "Services.prefs.setIntPref('layout.css.prefers-color-scheme.content-override', arguments[0])"
             self.execute_script(script, ("dark", "light").index(scheme))
+
+    def request_without_prompt(self, url: str) -> None:
+        """A navigation would return at the prompt, and replace the tab's context during the test's next step."""
+        self.execute_script("fetch(arguments[0])", url)
 
 
 Browser = Chromium | Firefox

@@ -116,7 +116,7 @@ def test_the_console_names_a_runaway_bucket_and_its_user_and_can_log_out(page: P
     assert not page.all(".error")
     traffic, users = page.driver.traffic, f"{page.origin}/v1/users"
     traffic.forget()
-    page.driver.get(users)  # Firefox returns at the password prompt, and replaces the document some time later.
+    page.driver.request_without_prompt(users)
     page.until(lambda: users in traffic.status_by_url, "the node has answered")
     assert traffic.status_by_url[users] == 401
     page.driver.get("about:blank")
