@@ -20,7 +20,7 @@ from quorate.node.common.health.messages import HostState
 from quorate.node.common.health.syncs import CHECK_INTERVAL_MS, COMPARISON_INTERVAL_MS, HUNG_SYNC_MS, Syncs
 
 FAILED_CHECKS_MIN: Final = 3
-"""Reads must fail in this many intervals between checks, so that one hiccup changes nothing."""
+"""Reads must fail in this many intervals between checks, and then once more, so that one hiccup changes nothing."""
 GOOD_RETRIES_MIN: Final = 20
 """Earlier read errors are forgotten after this many successful retries in a row."""
 
@@ -36,7 +36,7 @@ class DiskErrors(Component):
         """The error of reads that keep failing, or empty."""
         self.is_dispensable = False
         """True if the disk has errors, and a majority of the hosts has working disks."""
-        self._unchecked_error: StorageError | None = None
+        self._has_unchecked_error = False
         self._failed_checks = 0
         self._good_retries = 0
         self._is_retrying = False
@@ -71,10 +71,13 @@ class DiskErrors(Component):
         return self._is_sync_awaited or self._rings.failed or self._version_at_failure not in (None, self._view.version)
 
     def _on_read_error(self, error: StorageError) -> None:
-        self._unchecked_error = error
+        self._has_unchecked_error = True
         self._good_retries = 0
         if not self._failed_checks:
             self._task.wake()
+        elif self._failed_checks >= FAILED_CHECKS_MIN and not self.read_error:
+            self.read_error = str(error)
+            self._task.hurry()
 
     def _on_retried(self, error: StorageError | None) -> None:
         self._is_retrying = False
@@ -84,11 +87,9 @@ class DiskErrors(Component):
             self._on_read_error(error)
 
     def _check_reads(self) -> None:
-        if self._unchecked_error is not None:
+        if self._has_unchecked_error:
             self._failed_checks += 1
-            if self._failed_checks == FAILED_CHECKS_MIN:
-                self.read_error = str(self._unchecked_error)
-            self._unchecked_error = None
+            self._has_unchecked_error = False
         elif self._good_retries >= GOOD_RETRIES_MIN:
             self._failed_checks = 0
             self.read_error = ""
