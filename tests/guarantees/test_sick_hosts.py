@@ -252,6 +252,21 @@ def test_a_flapping_host_loses_its_lead_only_once(fault):
     assert cluster.counter("group_takeovers") == takeovers + 1
 
 
+def test_a_host_that_moves_away_again_does_not_take_its_own_delay_for_a_stuck_leader():
+    cluster = cluster_with()
+    write_for(cluster, 1, 1_000)
+    flapping = leader_of(cluster)
+    cluster.delay_ms[flapping] = FAR_MS
+    write_for(cluster, flapping, 8_000)
+    cluster.delay_ms.clear()
+    write_for(cluster, flapping, 10_000, "GET other:k{}")  # These reads show it that the links are short again.
+    assert not sick(cluster)
+    takeovers = cluster.counter("group_takeovers")
+    cluster.delay_ms[flapping] = 400
+    assert cluster.call(flapping, "INCR b:n") == 1
+    assert cluster.counter("group_takeovers") == takeovers
+
+
 # --- Read errors
 
 
@@ -278,6 +293,17 @@ def test_one_burst_of_read_errors_changes_nothing():
     cluster.engines[3].read_failure = READ_ERROR
     for number in range(5):
         cluster.call(3, f"GET b:k{number}")
+    cluster.engines[3].read_failure = None
+    cluster.world.run(10_000)
+    assert not cluster.count_sent(StateNotice)
+
+
+@pytest.mark.parametrize("failing_ms", [300, 450])
+def test_a_host_does_not_withdraw_after_its_read_errors_have_ended(failing_ms):
+    cluster = cluster_with("siblings")
+    cluster.engines[3].read_failure = READ_ERROR
+    cluster.call(3, "GET b:k")
+    cluster.world.run(failing_ms)
     cluster.engines[3].read_failure = None
     cluster.world.run(10_000)
     assert not cluster.count_sent(StateNotice)

@@ -5,7 +5,7 @@ leader would help in neither case. So a voter replaces a connected leader only i
 
 - The leader has sent nothing for `LEADER_SILENCE_MS`, or longer under load, while this node itself ran without a stall.
 - The leader refuses work, or makes no progress while a request waits. A voter that has itself lost the lead first waits
-  (*backs off*), twice as long after each loss.
+  (*backs off*), twice as long after each loss. One that has lately been sick or far leaves this to a fit voter.
 - The voter comes first in the group, and has been healthy for `RETAKE_LEAD_AFTER_MS`. That keeps the leaders spread
   evenly. In the default bucket's group, the master of Sentinel clients comes first, if there is one.
 - Another voter asks it to take over, because that one is stopping, is sick or far away, or cannot reach the leader.
@@ -125,11 +125,20 @@ class Election:
         return now_ms - heard_ms < timeout_ms + peers.patience_ms((leader,)) or self.has_stalled_within(timeout_ms)
 
     def is_backing_off(self) -> bool:
-        """True if this voter has just stalled or lost the lead. It must then not take over, even from a leader that
-        refuses work.
+        """True if this voter has just stalled or lost the lead, or if another is fitter. It must then not take over,
+        even from a leader that refuses work.
         """
         has_just_lost = self._ports.clock.monotonic_ms() - self._deposed_ms < self._backoff_factor * BACKOFF_MS
-        return (has_just_lost or self.has_stalled_within(2 * LEADER_SILENCE_MS)) and self.leader_answers()
+        is_in_doubt = has_just_lost or self.has_stalled_within(2 * LEADER_SILENCE_MS) or self._has_fitter_follower()
+        return is_in_doubt and self.leader_answers()
+
+    def _has_fitter_follower(self) -> bool:
+        """True if this voter has lately been sick or far, and another follower has not. A relapse looks like a stuck
+        leader."""
+        peers, leader = self._peers, self._tail.promised.proposer
+        if peers.is_fit_to_lead(self._ports.number):
+            return False
+        return any(one != leader and peers.usable(one) and peers.is_fit_to_lead(one) for one in self._tail.voters)
 
     def may_take_back(self, term_ms: float) -> bool:
         """True if this voter is fit to replace the working leader whose term began at `term_ms`."""
