@@ -56,6 +56,8 @@ class Network:
         for member in members:
             self.add(member)
         self.frames_delivered = 0
+        self.are_pings_heard = False
+        """If False, a healthy peer that has nothing to send seems silent, which is harsher than a real network."""
         self.on_deliver: Callable[[int, int, PeerMessage], None] | None = None
         """Called with (source, target, message) right before a message is handed to its receiver."""
         self.on_sent: Callable[[int, PeerMessage], None] = lambda source, message: None
@@ -161,6 +163,12 @@ class Network:
         is_paused = connection.transports[source].process.paused_until_us > self._loop.now_us
         is_blocked = self.links[source, target].blocked or self.links[target, source].blocked
         return connection.state[source] != CLOSED and not (is_paused or is_blocked)
+
+    def ping_age_ms(self, connection: Connection, source: int, target: int) -> float:
+        """The longest that `target` can have gone without a ping, even if the link has only just become long."""
+        if not (self.are_pings_heard and self.carries_pings(connection, source, target)):
+            return inf
+        return PEER_PING_INTERVAL_MS + self.links[source, target].delay_min_ms
 
     def transmit(self, connection: Connection, source: int, target: int, frame: bytes) -> None:
         self.on_frame(len(frame))

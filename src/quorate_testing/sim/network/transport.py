@@ -66,6 +66,8 @@ class Carrier(Protocol):
 
     def carries_pings(self, connection: Connection, source: int, target: int) -> bool: ...
 
+    def ping_age_ms(self, connection: Connection, source: int, target: int) -> float: ...
+
     def transmit(self, connection: Connection, source: int, target: int, frame: bytes) -> None: ...
 
 
@@ -122,7 +124,10 @@ class SimTransport:
 
     def heard_ms(self, member: int) -> float:
         connection = self.connections.get(member)
-        return -inf if connection is None else connection.heard_ms[self._member]
+        if connection is None:
+            return -inf
+        pinged_ms = self.clock.monotonic_ms() - self._network.ping_age_ms(connection, member, self._member)
+        return max(connection.heard_ms[self._member], pinged_ms)
 
     def is_overdue(self, member: int) -> bool:
         now_ms = self.clock.monotonic_ms()

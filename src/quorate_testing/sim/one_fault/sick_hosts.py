@@ -43,6 +43,7 @@ class SickHostSimulation(OneFaultSimulation):
     fault_kinds = (DISK_ERROR, READ_ONLY, FAR_HOST, FLAPPING_HOST, FAR_HOSTS, SLOW_DISK)
 
     def _boot(self) -> None:
+        self.cluster.network.are_pings_heard = True  # Otherwise two idle hosts look like an outage, and end all waits.
         super()._boot()
         self._numbers = count(1)
         self._judged_from_ms = inf
