@@ -126,15 +126,15 @@ def test_an_alert_after_a_write_leaves_its_outcome_unknown(tmp_path: Path) -> No
 
 
 def answer_put_with_alert(client: socket.socket, tls: ssl.SSLContext) -> None:
-    """Answer each PING, and any other command with the alert for a damaged record."""
+    """Answer a put with the alert for a damaged record, and the commands before it as done."""
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     session = tls.wrap_bio(incoming, outgoing, server_side=True)
     with client, suppress(ConnectionError):
         while data := client.recv(65_536):
             incoming.write(data)
             with suppress(ssl.SSLError):
-                if b"PING" in session.read():
-                    session.write(b"+PONG\r\n")
+                if b"KV.PUT" not in (command := session.read()):
+                    session.write(b"+PONG\r\n" if b"PING" in command else b"+OK\r\n")
                 else:
                     incoming.write(b"\x17\x03\x03\x00\x20" + bytes(32))
                     session.read()
