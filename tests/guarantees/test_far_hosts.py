@@ -11,8 +11,10 @@ from quorate.client.wire.commands import get_command
 from quorate.dynamo.gossip.gossip import GossipSyn
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import PROBATION_MS
+from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.interface.membership import Join
 from quorate.metadata.paxos.protocol import Prepare
+from quorate.values.flat_writes import ForwardPut
 from tests.support.clusters.membership_cluster import MembershipCluster
 from tests.support.clusters.small_cluster import messages_of
 from tests.support.protocols.cluster_client import ClusterClient, server_of
@@ -268,6 +270,34 @@ def test_a_lease_allows_for_long_links_before_any_node_has_measured_them():
     cluster.drops = messages_of(GossipSyn)
     cluster.moved.update(cluster.nodes)
     assert cluster.timed(cluster.replicas[1], "SET b:lock v NX")[1] < 10
+
+
+@pytest.mark.parametrize("line", ["INCR b:n", "MULTI; INCR b:n; EXEC"])
+def test_a_forwarded_write_ends_although_each_reply_comes_after_the_next_replica_was_asked(line):
+    cluster = Hosts(5)
+    cluster.client(1).call("KV.BUCKET", "b", "conflicts=none")
+    cluster.follow_key(b"n")
+    origin = min(cluster.nodes.keys() - set(cluster.replicas))
+    client, asked = cluster.client(origin), []
+    assert client.call("INCR", "b:n") == 1
+    deliver, held = cluster.nodes[origin].on_message, []
+
+    def hold_replies(sender, message, age_ms):
+        if isinstance(message, ForwardReply):
+            held.append(partial(deliver, sender, message, age_ms))
+        else:
+            deliver(sender, message, age_ms)
+
+    def release_at_next_attempt(sender, target, message):
+        if sender == origin and isinstance(message, ForwardPut):
+            asked.append(target)
+            while held:
+                cluster.world.at(1, held.pop())
+        return False
+
+    cluster.nodes[origin].on_message, cluster.drops = hold_replies, release_at_next_attempt
+    assert client.pipeline(*(command.split() for command in line.split("; ")))[-1] in (2, [2])
+    assert len(set(asked)) > 1
 
 
 def test_idle_hosts_notice_that_another_region_has_moved_away():

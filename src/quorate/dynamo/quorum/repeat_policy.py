@@ -66,6 +66,10 @@ class RepeatPolicy:
         """Return the form of `request` to route again from the beginning."""
         return request
 
+    def is_final(self, result: object) -> bool:
+        """True if an earlier target's late `result` counts, because no later attempt can have another outcome."""
+        return False
+
     def step_after(self, failure: Failure) -> int:
         """The step after a target's `failure`: HANDLE_AS_USUAL, REPEAT, RESTART, GIVE_UP or REPORT."""
         return HANDLE_AS_USUAL

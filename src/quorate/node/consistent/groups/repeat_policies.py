@@ -13,6 +13,7 @@ from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, REPEAT, RESTART, RepeatPolicy
+from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.view import ClusterView, Placement
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
@@ -108,7 +109,9 @@ class WriteRepeatPolicy(RepeatById):
         may delay its answer."""
         super().__init__(put)
         self._view, self._challenge, self._placement, self._may_lead = view, challenge, put.placement, may_lead
-        self._is_numbered = put.request.delivery is not None and may_resend and not is_relayed
+        delivery = put.request.delivery
+        self._is_numbered = delivery is not None and may_resend and not is_relayed
+        self._is_resend = self._is_numbered and delivery is not None and delivery.attempt > 0
         self._has_id = put.request.operation != 0
         self._attempt_step = 1 if is_relayed else _ATTEMPTS_PER_FORWARD
         self._leads_for_sender = may_lead and is_relayed
@@ -135,6 +138,10 @@ class WriteRepeatPolicy(RepeatById):
         if is_unsent and not self._view.bucket(request.bucket).uses_consensus:
             return replace(request, delivery=None)
         return request
+
+    def is_final(self, result: object) -> bool:
+        """A resend stores its reply even if it changes nothing, so each later attempt gets that reply."""
+        return self._is_resend and isinstance(result, PutResult) and result.done
 
     def step_after(self, failure: Failure) -> int:
         if failure is UNCONFIRMED_PUT:
