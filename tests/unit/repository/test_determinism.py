@@ -33,6 +33,7 @@ PURE_MODULES = frozenset(
             "heapq",
             "hmac",
             "itertools",
+            "json",
             "math",
             "mypy_extensions",
             "operator",
@@ -51,7 +52,7 @@ PURE_MODULES = frozenset(
 """What pure modules may import from outside the project."""
 NODE_MODULES = PURE_MODULES | {"contextlib", "logging"}
 """Logging is allowed, because a log line changes none of the node's decisions."""
-DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json"}
+DATA_MODULES = PURE_MODULES | {"contextlib", "copy"}
 PURE_LAYERS = {
     **dict.fromkeys(("base", "storage", "net", "dynamo", "metadata", "replica", "node"), NODE_MODULES),
     **dict.fromkeys(("compat", "values", "interface"), PURE_MODULES),

@@ -176,4 +176,4 @@ def test_a_join_or_leave_of_an_unknown_node_is_refused_with_advice() -> None:
 def test_a_join_warns_if_members_would_have_too_few_partitions(partitions: int, warns: bool) -> None:
     cluster = MembershipCluster(3, partitions=partitions)
     ask(cluster, candidacy(7))
-    assert ("--partitions" in str(cluster.plan(1, Join("n7"))["warnings"])) == warns
+    assert (f"{partitions} partitions" in str(cluster.plan(1, Join("n7"))["warnings"])) == warns
