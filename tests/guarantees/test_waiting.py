@@ -56,6 +56,7 @@ def assert_applied(client, conflicts, times):
     assert [int(count) for count in client.pipeline(*counts)] == [times] * len(counts)
 
 
+@pytest.mark.cheap_cases
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize("size", [3, pytest.param(5, marks=pytest.mark.extended)])
 def test_a_burst_above_the_limit_is_served(conflicts, size):

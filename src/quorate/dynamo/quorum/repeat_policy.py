@@ -32,6 +32,8 @@ class RepeatPolicy:
         self.is_repeatable = not is_put
         self.has_sole_target = False
         """True if only the target can serve the request, and it does not delay its answer on purpose."""
+        self.leaves_busy_target = True
+        """True if a request that an overloaded target refuses may go on to the next one."""
         self.may_take_over = False
         """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
         self.target_may_wait = False

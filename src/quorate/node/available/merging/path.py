@@ -1,7 +1,7 @@
 """The *merging path*: handles writes of counters and collections in always-writable buckets.
 
-All nodes send a key's writes to its first usable replica, even a slow one, which applies them in order. Two
-coordinators would keep missing each other's writes, which leaves replies unknown (`values.crdt.claims`).
+All nodes send a key's writes to its first usable replica, even a slow or busy one, which applies them in order.
+Two coordinators would keep missing each other's writes, which leaves replies unknown (`values.crdt.claims`).
 """
 
 from collections.abc import Callable
@@ -88,6 +88,7 @@ class MergingPath(Path[Put[MergingWrite]]):
             policy = _TakeRepeatPolicy(put, self.leases)
         else:
             policy = RepeatById(put)
+        policy.leaves_busy_target = False
         forward = ForwardOperation(self.parts, put, targets, policy)
         if put.placement.first_sides:
             forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
