@@ -74,5 +74,7 @@ def read_balances(cluster: MembershipCluster, *keys: str) -> list[int | None]:
 
 def buckets_named_in(refusal: Any) -> list[str]:
     assert isinstance(refusal, Failure) and refusal.kind == "caller", refusal
-    assert "half-applied" in refusal.message and "--" not in refusal.message
+    assert "half-applied" in refusal.message
+    # The dashboard shows this text too, so only the advice to restart a node may name a flag.
+    assert "--" not in refusal.message.partition("restart the emptied nodes")[0]
     return [name for name in ("b", "c", "locks", "copy") if f"'{name}'" in refusal.message]
