@@ -223,6 +223,7 @@ class PlanDriver(Component):
         may_drive = self._view.serves and self._ports.number in voters
         if self._view.ring.transition is None or not may_drive:
             self._may_advance_since_ms = None
+            self._blocking_reasons = []
             return
         usable = [member for member in voters if self._peers.usable(member)]
         rank = usable.index(self._ports.number) if self._ports.number in usable else len(usable)
