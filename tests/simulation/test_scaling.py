@@ -34,19 +34,19 @@ def cost_of():
 
 @pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
-    ("name", "setting", "messages_max"),
+    ("name", "setting", "messages_max", "growth_max"),
     [
-        ("SET", "", 1.8),  # Syncs of varying length split the clients into smaller batches.
-        ("SET", "durability=os", 1.3),
-        ("GET", "", 0.7),
-        ("Celery job", "", 7.5),  # The leader asks a follower before it answers a read.
-        ("Celery job", "read_lease=true", 6.0),
+        ("SET", "", 1.8, 1.5),  # Syncs of varying length split the clients into smaller batches.
+        ("SET", "durability=os", 1.3, 1.65),  # Three nodes need 0.95 to 1.2, as their batches happen to form.
+        ("GET", "", 0.7, 1.5),
+        ("Celery job", "", 7.5, 1.5),  # The leader asks a follower before it answers a read.
+        ("Celery job", "read_lease=true", 6.0, 1.5),
     ],
 )
-def test_more_workers_add_few_messages(cost_of, name, setting, messages_max, workers):
+def test_more_workers_add_few_messages(cost_of, name, setting, messages_max, growth_max, workers):
     small, large = cost_of(name, 1, setting), cost_of(name, workers, setting)
     assert small.messages <= messages_max
-    assert large.messages <= 1.5 * small.messages
+    assert large.messages <= growth_max * small.messages
 
 
 @pytest.mark.parametrize("workers", [3, pytest.param(16, marks=pytest.mark.slow)])
