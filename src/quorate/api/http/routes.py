@@ -201,7 +201,8 @@ _HEALTH_ANSWER = Answer(200, "Yes.", health.HealthDocument)
 HEALTH = (
     Route("GET", "/healthz", "healthz", "Is the process alive?", health.healthz, Need.NOTHING, (_HEALTH_ANSWER,),
           group="health", open=True),
-    Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, Need.NOTHING, (_HEALTH_ANSWER, _UNAVAILABLE),
+    Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, Need.NOTHING,
+          (_HEALTH_ANSWER, _problem_answer(400, "No bucket can have this name."), _UNAVAILABLE),
           (p.PROBED_BUCKET,), group="health", open=True),
 )  # fmt: skip
 """The routes of the health checks."""
