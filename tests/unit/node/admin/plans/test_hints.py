@@ -141,11 +141,11 @@ def test_a_leaving_member_keeps_hints_that_their_replica_refuses() -> None:
     cluster.until_stage(Stage.READ_NEW)
     cluster.join(ABSENT_REPLICA)
     home = cluster.nodes[ABSENT_REPLICA]
-    home.read_only_mode.enter(Cause.DISK_FAILED, "a test")
+    home.read_only_mode.enter(Cause.RESERVE_USED, "a test")
     cluster.until_steady()
     cluster.world.run(40_000)
     assert cluster.hints()[LEAVING_NODE] == {ABSENT_REPLICA: kept} and cluster.ended == []
-    home.read_only_mode.remove_cause(Cause.DISK_FAILED)
+    home.read_only_mode.remove_cause(Cause.RESERVE_USED)
     cluster.run_until(lambda: cluster.ended == [LEAVING_NODE], "it ends")
     assert LEAVING_NODE not in cluster.hints()
 
