@@ -213,6 +213,7 @@ def test_force_reports_which_data_each_bucket_loses() -> None:
     ).document
     assert cluster.ring_now().version == version
     assert sum("regions=eu," in warning for warning in preview["warnings"]) == 2
+    assert (preview.pop("options"), preview.pop("delete_buckets")) == ([], [])
     document = kill_and_force_out(cluster, 2, EU)
     assert preview.items() <= document.items()
     assert losses_by_bucket(document) == {None: "last_writes", "b": "last_writes", "confined": "all", "carts": "all"}
