@@ -203,6 +203,18 @@ def test_a_clock_that_jumps_ahead_deletes_nothing(conflicts):
     assert len(rows_with(cluster)) == 3
 
 
+@each_always_writable_kind
+def test_a_value_stays_if_the_clock_is_corrected_while_the_replicas_compare_it(conflicts):
+    cluster = cluster_of(conflicts)
+    cluster.call(1, f"SET b:k {VALUE} EX 600; wait 500")
+    cluster.holds = lambda sender, target, message: isinstance(message, HoldsReply)
+    cluster.ports[cluster.first].skew_ms += 3_600_000
+    cluster.run_until(lambda: len(cluster.held_back) == 2)
+    cluster.ports[cluster.first].skew_ms -= 3_600_000
+    cluster.release_held()
+    assert cluster.call(cluster.second, "wait 1000; GET b:k") == VALUE.encode()
+
+
 def test_the_stored_reply_to_getex_does_not_keep_an_expired_value():
     cluster = cluster_of("none")
     cluster.call(cluster.fallback, f"SET b:k {VALUE}; GETEX b:k EX 1")

@@ -59,6 +59,7 @@ class _Expired(NamedTuple):
     key: bytes
     digest: int
     created_ms: int
+    expiry_ms: int
 
 
 def _allows_delete(reply: IndirectReply | None, digest: int) -> bool:
@@ -85,7 +86,7 @@ class ExpiredValues(Component):
     async def _run_due_timers(self) -> float | None:
         if self._read_only_mode.reason or not self._view.serves or not self._peers.clocks.is_agreed:
             return self._queue.step_ms
-        horizon_ms = self._ports.clock.wall_ms() - self._ports.options.expired_kept_ms
+        horizon_ms = self._horizon_ms()
         rows: list[bytes] = []
         expired: list[_Expired] = []
         timers: dict[bytes, int] = {}
@@ -113,6 +114,10 @@ class ExpiredValues(Component):
             self._queue.remove(rows)
         return 0 if len(rows) >= _TIMERS_PER_STEP else self._queue.step_ms
 
+    def _horizon_ms(self) -> int:
+        """Values that have expired by this time may be deleted."""
+        return self._ports.clock.wall_ms() - self._ports.options.expired_kept_ms
+
     def _examine(self, copy: Copy, horizon_ms: int, expired: list[_Expired]) -> int:
         """Add the record to `expired` if this node should delete it. Returns the time of its next timer, or 0."""
         key = copy.key
@@ -132,7 +137,7 @@ class ExpiredValues(Component):
         if self._view.is_retired(key):  # It is kept for a rollback, and no delete can reach it before then.
             return self._retry_time_ms(0, horizon_ms)
         if not bucket.converting and self._deleting_replica(bucket, bucket.placement_of(key)) == self._ports.number:
-            expired.append(_Expired(key, copy.digest, created_ms(record)))
+            expired.append(_Expired(key, copy.digest, created_ms(record), expiry_ms))
         return self._retry_time_ms(expiry_ms, horizon_ms)
 
     def _retry_time_ms(self, expiry_ms: int, horizon_ms: int) -> int:
@@ -222,6 +227,8 @@ class ExpiredValues(Component):
             return False
         unreachable = [member for member in others if member not in reachable]
         if unreachable and await self._may_differ_behind_fallbacks(one, placement, unreachable):
+            return False
+        if one.expiry_ms > self._horizon_ms():  # The clock has been set back while the replicas answered.
             return False
         return await delete_if_unchanged(self._node, one.key, one.digest, cause_of)
 
