@@ -155,6 +155,7 @@ class Cluster:
         if slow_reads:  # The workloads' few keys would all fit in the cache, and never be read from disk.
             self.options = replace(self.options, record_cache_bytes=0)
         self._skipped_days_ms = 0
+        self._peak_wall_ms = 0
         self.clock_moves = 0
         """How often a wall clock was moved."""
         self.reached: dict[str, int] = {}
@@ -486,7 +487,12 @@ class Cluster:
     def jump(self, number: int, by_ms: float) -> None:
         """Move the wall clock of one machine."""
         self.clock_moves += 1
+        self._peak_wall_ms = self.peak_wall_ms()
         self.machines[number].clock.jump(by_ms)
+
+    def peak_wall_ms(self) -> int:
+        """The latest time that any clock has shown, even if it was set back since."""
+        return max(self._peak_wall_ms, self.latest_wall_ms())
 
     @property
     def days_ms(self) -> int:
