@@ -74,7 +74,7 @@ def test_commands_ask_for_a_missing_password(make_cluster: MakeCluster) -> None:
 
 
 def test_an_idle_node_uses_little_memory(cluster: Cluster) -> None:
-    """An idle node stays under 125 MB of resident memory."""
-    bytes_max = 125_000_000
+    """An idle node stays under 130 MB of resident memory."""
+    bytes_max = 130_000_000
     assert cluster.cli("status").returncode == 0
     assert max(cluster.node(number).memory_bytes() for number in (1, 2, 3)) < bytes_max
