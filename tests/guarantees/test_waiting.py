@@ -67,6 +67,24 @@ def test_a_burst_above_the_limit_is_served(conflicts, size):
     assert_applied(clients[0], conflicts, 4 * size)
 
 
+@pytest.mark.parametrize("busy_ms", [500, 2 * COMMAND_WAIT_MS_MAX])
+def test_increments_wait_for_a_busy_first_replica_and_a_refused_one_does_not_count(busy_ms):
+    cluster, servers = start("siblings", in_flight_requests_max=16)
+    first = cluster.preference_list(b"count")[0][0]
+    clients = [ClusterClient(cluster, servers[node - 1]) for node in cluster.nodes if node != first]
+    cluster.nodes[first].load.in_flight += 16
+    for client in clients:
+        client.send("INCR b:count")
+    cluster.world.run(busy_ms)
+    cluster.nodes[first].load.in_flight -= 16
+    replies = [client.reply() for client in clients]
+    if busy_ms < COMMAND_WAIT_MS_MAX:
+        assert sorted(replies) == [1, 2]
+    else:
+        assert [str(reply).split()[0] for reply in replies] == ["OVERLOADED"] * 2
+    assert clients[0].call("INCR", "b:count") == (3 if busy_ms < COMMAND_WAIT_MS_MAX else 1)
+
+
 @pytest.mark.sample(4)
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize("size", [3, 5])
