@@ -227,8 +227,20 @@ class TestListings:
 def test_an_old_tombstone_that_a_put_replaces_with_a_live_value_does_not_count_as_collected():
     newer = value(3 << 48 | 5, 1, b"new", at_ms=30)
     clock = {A: 2, B: 1, newer.actor: 1}
-    for others, collected_ms in (([value(B, 1, b"old")], {}), ([], {b"carts": 20})):
+    for others, buckets in (([value(B, 1, b"old")], []), ([], [b"carts"])):
         tombstones = ThreeReplicas().tombstones
         old = Record(clock, [tombstone(A, 2, 20), *others, newer])
         tombstones.check_shrunk_record(1, KEY, old, Record(clock, [newer]), replaced={A: 2, B: 1})
-        assert (tombstones.latest_collected_ms, tombstones.violations) == (collected_ms, [])
+        assert (list(tombstones.youngest_collected_ms()), tombstones.violations) == (buckets, [])
+
+
+def test_a_clock_that_is_set_back_changes_the_age_of_no_collected_tombstone():
+    replicas = ThreeReplicas()
+    tombstones = replicas.tombstones
+    tombstones.wall_ms = lambda: 3_600_020
+    replicas.remove(1, Record({A: 2}, [tombstone(A, 2, 20)]))
+    tombstones.wall_ms = lambda: 150
+    replicas.now_us += 5_000
+    assert tombstones.youngest_collected_ms() == {b"carts": 3_600_005}
+    replicas.remove(2, Record({A: 2}, [tombstone(A, 2, 20)]))
+    assert tombstones.youngest_collected_ms() == {b"carts": 130}

@@ -155,7 +155,6 @@ class Cluster:
         if slow_reads:  # The workloads' few keys would all fit in the cache, and never be read from disk.
             self.options = replace(self.options, record_cache_bytes=0)
         self._skipped_days_ms = 0
-        self._peak_wall_ms = 0
         self.clock_moves = 0
         """How often a wall clock was moved."""
         self.reached: dict[str, int] = {}
@@ -232,6 +231,7 @@ class Cluster:
         tombstones.recent_replicas = self.rings.recent_replicas_without
         tombstones.has_left = lambda number: all(member.number != number for member in self.ring.members)
         tombstones.on_removed = observer.collected
+        tombstones.wall_ms = self.latest_wall_ms
         observer.other_hints = lambda member, home, key: self.copies.hinted_clock(member, key, home)
         return tombstones
 
@@ -487,12 +487,7 @@ class Cluster:
     def jump(self, number: int, by_ms: float) -> None:
         """Move the wall clock of one machine."""
         self.clock_moves += 1
-        self._peak_wall_ms = self.peak_wall_ms()
         self.machines[number].clock.jump(by_ms)
-
-    def peak_wall_ms(self) -> int:
-        """The latest time that any clock has shown, even if it was set back since."""
-        return max(self._peak_wall_ms, self.latest_wall_ms())
 
     @property
     def days_ms(self) -> int:

@@ -59,9 +59,8 @@ class GraceChanges:
     def _check_trust(self, node: Node) -> None:
         """Check that `node` relies on no tombstone that has been removed."""
         tombstones = self._cluster.tombstones
-        # Most workloads leave wrong clocks uncorrected, so one that was ahead has removed tombstones by its own time.
-        now_ms = self._cluster.peak_wall_ms() + self._cluster.options.clock_skew_max_ms
-        for bucket, died_ms in tombstones.latest_collected_ms.items():
-            if (trusted_ms := node.history_bounds(bucket, b"").grace_ms) > now_ms - died_ms:
+        skew_ms = self._cluster.options.clock_skew_max_ms
+        for bucket, age_ms in tombstones.youngest_collected_ms().items():
+            if (trusted_ms := node.history_bounds(bucket, b"").grace_ms) > age_ms + skew_ms:
                 text = f"n{node.ports.number} trusts {trusted_ms} ms of {bucket!r}, but a later tombstone is gone"
                 tombstones.violations.append(Violation(Check.TOMBSTONES, text))

@@ -79,8 +79,10 @@ class CollectedTombstones:
         self._removed_clocks: dict[tuple[int, bytes], VersionVector] = {}
         self._expired: dict[bytes, dict[Dot, Sibling]] = {}
         """The siblings that nodes have deleted as expired, with the TTLs that they had then."""
-        self.latest_collected_ms: dict[bytes, int] = {}
-        """For each bucket, the latest time at which a collected sibling had died."""
+        self.wall_ms: Callable[[], int] = lambda: now_us() // 1_000
+        """Returns the time of the clock that is furthest ahead."""
+        self._deaths: dict[bytes, set[tuple[int, int]]] = {}
+        """For each bucket, when its collected siblings had died: (by their timestamps, in true time)."""
         self.collected = 0
         """Number of siblings collected on all disks."""
         self.last_write_wins: Callable[[bytes], bool] = lambda key: False
@@ -95,6 +97,14 @@ class CollectedTombstones:
     def covers(self, key: bytes, clock: VersionVector) -> bool:
         """True if everything that `clock` covers was collected."""
         return descends(self.clocks.get(key, {}), clock)
+
+    def youngest_collected_ms(self) -> dict[bytes, int]:
+        """For each bucket, the age of its youngest collected sibling. A clock that is set back makes none younger."""
+        wall_ms, now_ms = self.wall_ms(), self._now_us() // 1_000
+        return {
+            bucket: min(max(wall_ms - died_ms, now_ms - true_ms) for died_ms, true_ms in deaths)
+            for bucket, deaths in self._deaths.items()
+        }
 
     def check_shrunk_record(
         self, member: int, key: bytes, old: Record, new: Record | None, replaced: VersionVector | None = None
@@ -138,8 +148,8 @@ class CollectedTombstones:
             may_be_replaced = bool(replaced and covers(replaced, sibling.dot))
             is_replaced = may_be_replaced and (alive or not _is_latest_tombstone(sibling, new))
             if since_ms <= horizon_ms and not is_replaced:
-                bucket = bucket_of_storage_key(key)
-                self.latest_collected_ms[bucket] = max(since_ms, self.latest_collected_ms.get(bucket, 0))
+                true_ms = self._now_us() // 1_000 - (self.wall_ms() - since_ms)
+                self._deaths.setdefault(bucket_of_storage_key(key), set()).add((since_ms, true_ms))
             self.collected += 1
             buried[sibling.dot] = sibling
         if new is None:
