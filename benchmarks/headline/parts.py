@@ -131,12 +131,13 @@ def _running_clusters(run: Run, *, is_synced: bool) -> Iterator[dict[str, stores
         names = dict.fromkeys(store.contender.store for store in run.stores)
         clusters = {name: throughput.start(name, Path(folder), stack, is_synced=is_synced) for name in names}
         if run.has_cassandra and run.effort.java_warm_up_s:
-            _warm_up_cassandra(clusters["cassandra"], run.effort)
+            _warm_up_cassandra(clusters["cassandra"], run.effort, ("put", "get") if is_synced else ("put",))
         yield clusters
 
 
-def _warm_up_cassandra(cluster: stores.Cluster, effort: Effort) -> None:
-    cassandra, sizes = Contender("Cassandra", "cassandra"), {"keys": effort.keys, "value_bytes": VALUE_BYTES}
+def _warm_up_cassandra(cluster: stores.Cluster, effort: Effort, phases: tuple[str, ...]) -> None:
+    cassandra = Contender("Cassandra", "cassandra", phases=phases)
+    sizes = {"keys": effort.keys, "value_bytes": VALUE_BYTES}
     throughput.load(cassandra, cluster, "fill", **sizes)
     if not throughput.warm_up(cassandra, cluster, effort.java_warm_up_s, sizes):
         raise SystemExit("Cassandra is still getting faster, so its figures would be too low. Try again.")

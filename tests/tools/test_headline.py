@@ -68,7 +68,7 @@ def test_cassandra_is_measured_only_if_its_rates_stop_rising(growth, monkeypatch
     rates = (1_000 * growth**window for window in itertools.count())
     monkeypatch.setattr(parts.throughput, "load", lambda *_, **__: {"ops_per_s": next(rates)})
     with pytest.raises(SystemExit) if growth > 1 else nullcontext():
-        parts._warm_up_cassandra(None, FULL)
+        parts._warm_up_cassandra(None, FULL, ("put",))
 
 
 def test_rows_with_the_same_stores_share_a_table():
