@@ -11,7 +11,7 @@
 
 The methods are those of `throughput.py`, `latency.py`, `goodput.py`, `job_queues.py`, `dynamodb.py` and
 `restore_repair_join.py`. The first run also installs the peers. That needs Go 1.27, micromamba and npm, and for
-Cassandra Maven. Cassandra is measured once its rates have stopped rising, which takes 5 to 30 minutes for each of its
+Cassandra Maven. Cassandra is measured once its rates have stopped rising, which takes 6 to 30 minutes for each of its
 two starts.
 
 It refuses to run uncompiled. It checks that the cores are quiet before and after each part, but cannot notice other

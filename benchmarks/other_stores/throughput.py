@@ -79,7 +79,8 @@ CONTENDERS: Final = (
 IDLE_CORES_MAX: Final = 0.2
 IDLE_WAIT_S: Final = 5
 WINDOW_S: Final = 15
-WARM_UP_WINDOWS: Final = 3
+WARM_UP_WINDOWS: Final = 8
+"""On slow cores, Cassandra gains so slowly that noise hides the gain of fewer windows."""
 WARM_UP_GAIN_MIN: Final = 1.05
 """Warm-up ends when the rate grows by less than this factor. The rate is the median of `WARM_UP_WINDOWS` windows."""
 
@@ -95,7 +96,7 @@ def main() -> None:
     parser.add_argument("--value-bytes", type=int, default=1_000, help="size of each value")
     parser.add_argument("--keys", type=int, default=20_000, help="number of keys")
     parser.add_argument(
-        "--java-warm-up", type=float, default=360, help="the most seconds of puts, and of gets; 0 skips it"
+        "--java-warm-up", type=float, default=900, help="the most seconds of puts, and of gets; 0 skips it"
     )
     parser.add_argument("--install", action="store_true", help="only install the other stores")
     options = parser.parse_args()
