@@ -115,7 +115,7 @@ def main() -> int:
     elif not can_compile():
         print(f"The hot modules run as plain Python. {MISSING}")
     else:
-        print(f"Compiling the hot modules, which takes a minute or two (log: {LOG.relative_to(ROOT)})", flush=True)
+        print(f"Compiling the hot modules, which takes a few minutes (log: {LOG.relative_to(ROOT)})", flush=True)
         print(compile_here())
         return int(FAILED.exists())
     return 0
