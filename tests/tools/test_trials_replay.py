@@ -1,5 +1,6 @@
 """Replaying a trial's recorded writes recovers their dots, and finds violations of quorums, hints and stores."""
 
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -9,10 +10,12 @@ from quorate.adapters.storage.memory import MemoryEngine
 from quorate.base.ports import Cancellable, Engine, Space
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint
 from quorate.dynamo.versions.actor import make_actor
-from quorate.dynamo.versions.record import Record, Sibling, encode_record
+from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling, encode_record
 from quorate.storage.envelope import digest_of, pack
+from quorate.values.versions.delete_causes import EXPIRED
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Ack, WriteEntry
+from quorate_testing.sim.checks.checkers import check_no_loss
 from quorate_testing.trials.recording import RecordingEngine
 from quorate_testing.trials.replay import Replay
 from quorate_testing.trials.workload import now_us
@@ -155,3 +158,16 @@ def test_a_finished_batch_that_is_missing_after_a_restart_is_reported_as_lost(di
     replay = disks.replay()
     assert failed_checks(replay) == ["store"]
     assert repr(KEY) in replay.violations[0].message
+
+
+@pytest.mark.parametrize(("left_s", "checks"), [(-60, []), (3_600, [Check.LOST_WRITE]), (None, [Check.LOST_WRITE])])
+def test_a_value_that_a_node_deletes_as_expired_is_lost_unless_its_ttl_had_ended(disks, left_s, checks):
+    expiry_ms = 0 if left_s is None else 1_000 * (int(time.time()) + left_s)
+    value = Record({ACTOR: 1}, [Sibling(ACTOR, 1, 5 << 16, b"one", expiry_ms=expiry_ms, operation=9)])
+    deleted = Record({ACTOR: 2}, [Sibling(ACTOR, 2, 5 << 16, b"", EXPIRED, TOMBSTONE)])
+    for body in map(encode_record, (value, deleted)):
+        disks.recorded[1].write([(Space.DATA, KEY, pack(digest_of(KEY, body), 0, body))])
+    write = acked(1)
+    replay = disks.replay(write)
+    found = check_no_loss([write], replay.with_expired(KEY, deleted), replay.observer, False)
+    assert [violation.check for violation in found] == checks

@@ -12,14 +12,17 @@ its dots may be issued again.
 """
 
 import heapq
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from quorate.base.ports import Engine, Space
 from quorate.dynamo.store.hint import hint_key
-from quorate.dynamo.versions.record import Dot, Record, VersionVector
+from quorate.dynamo.versions.record import Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
+from quorate.values.versions.algebra import live_siblings
+from quorate.values.versions.delete_causes import EXPIRED, EXPIRED_OVERWRITE
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Ack, Violation, WriteEntry, covers
 from quorate_testing.sim.observers.observer import (
@@ -72,6 +75,8 @@ class Replay:
         """Number of batches that were in flight when their node died."""
         self.dropped = 0
         """Number of the `unfinished` batches that were not stored."""
+        self._expired: dict[bytes, dict[Dot, Sibling]] = {}
+        """For each key, the siblings that a node has deleted after their TTL."""
         self._clock_cache: dict[tuple[bytes, bytes], VersionVector] = {}
 
     def run(self, writes: Sequence[WriteEntry], engines: Mapping[int, Engine]) -> None:
@@ -91,6 +96,11 @@ class Replay:
         for _, index, ack in acks[turn:]:
             self._check_acknowledgement(writes[index], ack)
         self.violations += self.observer.violations
+
+    def with_expired(self, key: bytes, final: Record) -> Record:
+        """Return `final` with the siblings that were deleted after their TTL, which are not lost."""
+        siblings = self._expired.get(key, {}) | {sibling.dot: sibling for sibling in final.siblings}
+        return Record(final.clock, [siblings[dot] for dot in sorted(siblings)])
 
     def _changes_of(self, number: int, engine: Engine) -> Iterator[tuple[int, int, int, Change]]:
         """Yield (time in nanoseconds, member, position, change) for every batch that one node stored."""
@@ -131,20 +141,27 @@ class Replay:
         for space, key, value in change.batch:
             held = contents[space]
             if space == Space.DATA:
-                self._infer_second_rounds(key, readable_record(key, held.get(key)), readable_record(key, value))
+                old, new = readable_record(key, held.get(key)), readable_record(key, value)
+                if old is not None and new is not None:
+                    self._infer_second_rounds(key, old, new)
+                    self._note_expired(key, old, new, change.time_ns)
             watch(Space(space), key, held.get(key), value)
             if value is None:
                 held.pop(key, None)
             else:
                 held[key] = value
 
-    def _infer_second_rounds(self, key: bytes, old: Record | None, new: Record | None) -> None:
+    def _note_expired(self, key: bytes, old: Record, new: Record, monotonic_ns: int) -> None:
+        if any(sibling.content_type in (EXPIRED, EXPIRED_OVERWRITE) for sibling in new.siblings):
+            wall_ms = (time.time_ns() - time.monotonic_ns() + monotonic_ns) // 1_000_000
+            kept = {sibling.dot for sibling in (*live_siblings(old, wall_ms), *new.siblings)}
+            self._expired.setdefault(key, {}).update({one.dot: one for one in old.siblings if one.dot not in kept})
+
+    def _infer_second_rounds(self, key: bytes, old: Record, new: Record) -> None:
         """Infer what puts replaced in their second round of writes, which is not recorded.
 
         If a sibling disappears from a record while the put `dot` stays, that put's second round may have replaced it.
         """
-        if old is None or new is None:
-            return
         for dot in {sibling.dot for sibling in new.siblings} & {sibling.dot for sibling in old.siblings}:
             before, after = clock_seen_by_coordinator(old, dot), clock_seen_by_coordinator(new, dot)
             learned = {actor: counter for actor, counter in after.items() if before.get(actor, 0) < counter}

@@ -67,7 +67,7 @@ def check_trial(cluster: RealCluster, workload: Workload) -> tuple[list[Violatio
             violations += check_store(number, contents[Space.HINTS], hints)
     history = make_history(cluster, workload.writes, workload.answers, replay.observer)
     names = {cluster.locate(bucket, key): bucket for bucket, key in workload.keys}
-    violations += check_history(cluster, history, names, stores, replay.observer)
+    violations += check_history(cluster, history, names, stores, replay)
     return violations, replay
 
 
@@ -97,10 +97,11 @@ def check_history(
     history: History,
     names: Mapping[bytes, bytes],
     stores: Mapping[int, Mapping[bytes, bytes]],
-    observer: Observer,
+    replay: Replay,
 ) -> list[Violation]:
     """Run the simulator's checks. `names` has the bucket of each storage key, and `stores` each member's records."""
     violations: list[Violation] = []
+    observer = replay.observer
     writes = checkers.group_writes_by_key(history.writes)
     finals: dict[bytes, Record] = {}
     for stored_key, bucket in names.items():
@@ -110,7 +111,8 @@ def check_history(
         final = readable_record(stored_key, stores[replicas[0]].get(stored_key)) or checkers.EMPTY_RECORD
         finals[stored_key] = final
         mine = writes.get(stored_key, [])
-        violations += checkers.check_no_loss(mine, final, observer, bucket in LAST_WRITE_WINS_BUCKETS)
+        whole = replay.with_expired(stored_key, final)
+        violations += checkers.check_no_loss(mine, whole, observer, bucket in LAST_WRITE_WINS_BUCKETS)
         violations += checkers.check_no_resurrection(mine, final, observer)
     violations += checkers.check_quorum_reads(history, observer, REPLICAS)
     violations += checkers.check_replies(history, writes, observer)
