@@ -9,11 +9,15 @@ from quorate.base.failure import Code
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, LEVEL_0_17
 from quorate.dynamo.quorum.messages import ForwardReply, HintedRead, Read, Write, WriteReply
 from quorate.dynamo.requests import PutResult
+from quorate.dynamo.ring.transition import Stage
+from quorate.interface.membership import Join
 from quorate.values.flat_writes import ForwardPut
 from quorate.values.write_encoding import unflatten
-from tests.support.clusters.small_cluster import messages_of, no_messages
+from tests.support.clusters.membership_cluster import joining
+from tests.support.clusters.small_cluster import messages_of, messages_to, no_messages
 from tests.support.clusters.stalls import freeze, pause, start
 from tests.support.protocols.cluster_client import session_of
+from tests.support.scenarios.links import RING_MESSAGE_TYPES
 from tests.support.scenarios.planted_bugs import caught
 
 pytestmark = pytest.mark.cheap_cases
@@ -347,3 +351,30 @@ def test_racing_dels_count_a_key_at_most_once_while_its_first_replica_is_silent(
     assert run(cluster, others[0], "EXISTS b:k") == 0
     codes = {getattr(message.result, "code", None) for *_, message in cluster.sent if type(message) is ForwardReply}
     assert level > LEVEL_0_17 or Code.RIVAL_DELETE not in codes, "release 0.17 cannot decode it"
+
+
+@pytest.mark.parametrize("write", ["SET b:{} 8", "INCR b:{}"])
+def test_a_newcomers_copy_does_not_stand_in_for_a_replica_that_only_the_coordinator_misses(write):
+    """Three nodes and a newcomer leave no fallback, so the old replicas would borrow the newcomer's copy."""
+    cluster = joining()
+    cluster.begin(1, Join("n4"))
+    cluster.run_until(lambda: [cluster.stage(one) for one in cluster.running()] == [Stage.READ_OLD] * 4, step_ms=1)
+    cluster.holds = messages_of(RING_MESSAGE_TYPES)
+    cluster.world.run(3_000)
+    node = cluster.nodes[1]
+    names = map(str, range(200))
+    placements = {name: node.router.place(cluster.bucket_view(), b"b", name.encode())[1] for name in names}
+    key, (old, new) = next(
+        (name, one.sides) for name, one in placements.items() if one.sides and one.sides[0][0] in one.sides[1]
+    )
+    coordinator, unreached = [one for one in old if one in new]
+    (slow,) = set(old) - set(new)
+    run(cluster, coordinator, f"SET b:{key} 7")
+    cluster.world.run(10)
+    cluster.cut(coordinator, unreached)
+    cluster.holds = lambda *envelope: (
+        messages_of(RING_MESSAGE_TYPES)(*envelope) or messages_to([slow], Write)(*envelope)
+    )
+    assert run(cluster, coordinator, write.format(key)) in (8, b"OK")
+    assert cluster.stage(unreached) == Stage.READ_OLD
+    assert run(cluster, unreached, f"GET b:{key}") == b"8"

@@ -74,7 +74,8 @@ class PutFacts:
         """True if the attempt has timed out or lost its connections, the cluster is slow rather than down, and the
         client still waits."""
         self.expected = expected
-        """The replicas that may yet answer, if the quorum is complete only with fallbacks or bootstrapping replicas."""
+        """The replicas that may yet answer, if the quorum is complete only with fallbacks, bootstrapping replicas or
+        borrowed copies (`put_tally`)."""
         self.unconfirmed = unconfirmed
         """The silent replicas of such a quorum, unless another host has confirmed that it cannot reach them."""
         self.witnesses = witnesses
