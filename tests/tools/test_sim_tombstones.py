@@ -227,11 +227,12 @@ class TestListings:
 def test_an_old_tombstone_that_a_put_replaces_with_a_live_value_does_not_count_as_collected():
     newer = value(3 << 48 | 5, 1, b"new", at_ms=30)
     clock = {A: 2, B: 1, newer.actor: 1}
-    for others, buckets in (([value(B, 1, b"old")], []), ([], [b"carts"])):
+    for others, ages_ms in (([value(B, 1, b"old")], {}), ([], {b"carts": 100})):
         tombstones = ThreeReplicas().tombstones
+        tombstones.wall_ms = lambda: 120
         old = Record(clock, [tombstone(A, 2, 20), *others, newer])
         tombstones.check_shrunk_record(1, KEY, old, Record(clock, [newer]), replaced={A: 2, B: 1})
-        assert (list(tombstones.youngest_collected_ms()), tombstones.violations) == (buckets, [])
+        assert (tombstones.youngest_collected_ms(), tombstones.violations) == (ages_ms, [])
 
 
 def test_a_clock_that_is_set_back_changes_the_age_of_no_collected_tombstone():
