@@ -69,6 +69,18 @@ def test_removing_a_tombstone_is_a_violation_if_a_replica_never_had_it() -> None
     assert world.remove(1) == [Check.TOMBSTONES]
 
 
+def test_only_a_restored_replica_may_drop_a_tombstone_that_a_newcomer_lacks_and_only_if_it_was_replaced():
+    for is_restored, newest, violations in [
+        (True, {A: 3}, []),
+        (True, {A: 2}, [Check.TOMBSTONES]),
+        (False, {A: 3}, [Check.TOMBSTONES]),
+    ]:
+        world = ThreeReplicas()
+        world.tombstones.set_back = lambda member, is_restored=is_restored: is_restored
+        world.known |= {2: newest, 3: {}}
+        assert world.remove(1) == violations
+
+
 def test_removing_a_tombstone_is_allowed_if_the_replica_without_it_has_just_lost_its_disk() -> None:
     world = ThreeReplicas()
     world.known[3] = None

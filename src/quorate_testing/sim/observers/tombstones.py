@@ -115,7 +115,7 @@ class CollectedTombstones:
             if self.covers(key, old.clock):  # Other replicas have already collected it.
                 self._remember_removal(member, key, old.clock)
                 return
-            if not self._is_dead(key, old):
+            if not self._is_dead(key, old) or self._is_replaced_but_not_everywhere(member, key, old.clock):
                 self._check_outdated_copy_removed(member, key, old)
                 return
         if new is None and member not in self.replicas_of(member, key):
@@ -162,6 +162,13 @@ class CollectedTombstones:
         dead = [sibling for sibling in siblings if 0 < dead_since_ms(sibling) <= horizon_ms]
         ended = {operation for sibling in dead for operation in (sibling.operation, *sibling.ends) if operation}
         return all(sibling in dead or not ended.isdisjoint(_operation_ids(sibling)) for sibling in siblings)
+
+    def _is_replaced_but_not_everywhere(self, member: int, key: bytes, clock: VersionVector) -> bool:
+        """True if one replica has a newer record and another lacks this one, so that no collection can remove it."""
+        replicas = self.replicas_of(member, key)
+        clocks = [self._stored_clock_of(other, key) for other in replicas if other != member]
+        is_replaced = any(known and known != clock and descends(known, clock) for known in clocks)
+        return is_replaced and bool(self._replicas_lacking(member, key, clock, replicas))
 
     def _check_outdated_copy_removed(self, member: int, key: bytes, old: Record) -> None:
         """Check the removal of an outdated copy: its events must have been collected, or be on other replicas."""
