@@ -10,7 +10,8 @@ coordinator whose request was rejected waits for the newer ring (`when_newer`), 
 
 A backup may date from when the cluster had only one host, so its ring omits the members that joined later. Those
 members try to connect once a second. So if a single-host store may have been restored, the node waits
-`RESTORED_HOST_WAIT_MS` for them before it serves.
+`RESTORED_HOST_WAIT_MS` for them before it serves. Such a store, or an empty one, has seen no need to bootstrap. It does
+so when it learns of those members (`_has_missed_joins`).
 """
 
 import logging
@@ -25,6 +26,8 @@ from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.ring.local_ring import LocalRing, VersionedRequest
+from quorate.dynamo.ring.transition import read_ring
+from quorate.dynamo.store.bootstrap import ALL_PARTITIONS, BOOTSTRAP_KEY
 from quorate.metadata.contents import decode_ring_value, is_known_fork_of, ring_votes, without_newer_secrets
 from quorate.metadata.paxos.chain import LearnOutcome, RingChain
 from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory, with_votes_lost
@@ -32,6 +35,7 @@ from quorate.metadata.paxos.protocol import Announcement, RingAsk, RingValue
 from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.ring_events import NEW_VERSION_MESSAGE, ring_events
 from quorate.metadata.view import NodeView
+from quorate.metadata.workers import named_hosts
 from quorate.net.messages import PeerMessage
 from quorate.net.waits import Wait, within
 from quorate.storage.documents import add_checksum, load
@@ -93,6 +97,8 @@ class CurrentRing(LocalRing):
         self._on_failure = on_failure
         self.on_adopted: list[Callable[[], None]] = []
         """Called after the node has switched to a newer ring."""
+        self.on_joins_missed: list[Callable[[], None]] = []
+        """Called before `on_adopted` if the newer ring shows that this store lacks the cluster's data."""
         self.on_connection: list[Callable[[int], None]] = []
         """Called with each member that connects, before its first message."""
         self.on_message: list[Callable[[int, PeerMessage, float], None]] = []
@@ -169,10 +175,10 @@ class CurrentRing(LocalRing):
         The node stops serving until `node.common.ring.voter_recovery` has found the current ring.
         """
         self.view.stop_serving()
-        self.make_durable(self.chain.forget(), lambda _: self._notify_votes_lost())
+        self.make_durable(self.chain.forget(), lambda _: self._notify(self.on_votes_lost))
 
-    def _notify_votes_lost(self) -> None:
-        for callback in self.on_votes_lost:
+    def _notify(self, callbacks: list[Callable[[], None]]) -> None:
+        for callback in callbacks:
             try:
                 callback()
             except StorageError as error:
@@ -208,10 +214,23 @@ class CurrentRing(LocalRing):
             then(reply)
 
         try:
+            if self._has_missed_joins(state.ring):
+                # Before the ring: once that is stored, a restart could not tell what was missed.
+                self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, ALL_PARTITIONS)])
             self._write(state)
             self._ports.engine.sync(synced)
         except StorageError as error:
             synced(error)
+
+    def _has_missed_joins(self, ring: RingValue) -> bool:
+        """True if this member knows only its own host, but unknown members serve reads in `ring`. No host can join the
+        only one without its part in the plan, so this store must have been emptied or restored since."""
+        view = self.view
+        if ring.version <= view.version or not view.is_member or len(named_hosts(view.ring.members)) > 1:
+            return False
+        readers = read_ring(decode_ring_value(ring).ring).members
+        is_unknown = any(member.number not in view.names for member in readers)
+        return is_unknown and self._ports.options.anti_entropy_interval_ms > 0
 
     def _open_ledger(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
         """Load or create the Paxos state. Also returns whether the store may have been restored from a backup."""
@@ -250,18 +269,16 @@ class CurrentRing(LocalRing):
         if log.isEnabledFor(logging.INFO):
             for event in ring_events(view.metadata, metadata):
                 log.info("%s", event)
+        has_missed_joins = self._has_missed_joins(ring)
         view.take_over(metadata)
+        if has_missed_joins:
+            self._notify(self.on_joins_missed)
         if view.left_consensus_version == view.version:
             self.left_consensus_mode_ms = self._ports.clock.wall_ms()
         log.info(NEW_VERSION_MESSAGE, ring.version)
         for listener in self.on_adopted:
             listener()
-        waiting, self._newer_ring_callbacks = self._newer_ring_callbacks, []
-        for version, go_on in waiting:
-            if version < view.version:
-                go_on()
-            else:
-                self._newer_ring_callbacks.append((version, go_on))
+        self._resume_waiters()
         self._deliver_parked_messages()
         if view.is_member and is_known_fork_of(metadata.past, ring, before):
             for on_fork in self.on_fork:
@@ -351,6 +368,11 @@ class CurrentRing(LocalRing):
             go_on()
         elif len(self._newer_ring_callbacks) < PARKED_MESSAGES_MAX:
             self._newer_ring_callbacks.append((version, go_on))
+
+    def _resume_waiters(self) -> None:
+        waiting, self._newer_ring_callbacks = self._newer_ring_callbacks, []
+        for version, go_on in waiting:
+            self.when_newer(version, go_on)
 
     def newer(self, version: int, timeout_ms: float) -> Wait[bool]:
         """Wait until this node has a ring newer than `version`. False if it has none after `timeout_ms`."""

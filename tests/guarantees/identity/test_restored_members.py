@@ -9,6 +9,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.limits import RECONNECT_DELAY_MAX_MS
 from quorate.base.ports import Witness
+from quorate.dynamo.repair.messages import TreeRoots
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import Admin
@@ -28,7 +29,7 @@ from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate_testing.sim.base.founding import SECRET
 from tests.support.clusters.membership_cluster import MembershipCluster
-from tests.support.clusters.small_cluster import SmallCluster, member
+from tests.support.clusters.small_cluster import SmallCluster, member, messages_of, no_messages
 from tests.support.scenarios.planted_bugs import caught
 from tests.support.scenarios.steps import add_members
 
@@ -411,6 +412,52 @@ def test_a_founder_with_an_empty_disk_answers_no_read_before_its_peers_connect()
     cluster.boot(1)
     cluster.world.run(300)
     assert isinstance(cluster.get(1, KEYS[0], 1), Failure)
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["runs on", "killed as it stores the ring"])
+@pytest.mark.parametrize("disk", ["empty", "restored", "restored with its machine"])
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_founder_that_has_forgotten_the_other_hosts_counts_for_no_read_until_it_has_their_data(
+    workers, disk, is_killed, monkeypatch
+):
+    cluster = MembershipCluster(workers, anti_entropy=True, names=["a.1", "a.2"] if workers > 1 else ())
+    founders = list(cluster.nodes)
+    snapshots = {number: dict(cluster.engines[number].data) for number in founders}
+    add_members(cluster, workers + 1, workers + 2)
+    for key in KEYS:
+        assert isinstance(cluster.put(workers + 1, key, b"v", w=3), PutResult)
+    for number in founders:
+        if disk == "empty":
+            cluster.wipe(number)
+        else:
+            cluster.kill(number)
+            cluster.set_back(number, snapshots[number], disk == "restored with its machine")
+    cluster.drops = messages_of(TreeRoots)
+    cluster.isolate(*founders)
+    cluster.come_back(*founders)
+    cluster.heal()
+    if is_killed:
+        monkeypatch.setattr(cluster.engines[1], "sync", lambda done: None)
+        cluster.run_until(lambda: cluster.nodes[1].rings.chain.ring.version > 1, "it writes the ring")
+        monkeypatch.undo()
+        assert cluster.nodes[1].ring().version == 1
+        cluster.kill(1)
+        cluster.join(1)
+    cluster.run_until(lambda: all(cluster.nodes[number].serves for number in founders), "they have the newest ring")
+    cluster.world.run(1_000)
+    for key in KEYS:
+        assert cluster.values(1, key, r=1) == [b"v"]
+
+    cluster.drops = no_messages
+    cluster.run_until(lambda: not any(node.bootstrap.partitions for node in cluster.nodes.values()), "they catch up")
+
+
+def test_a_founder_that_admits_other_hosts_needs_no_bootstrap():
+    cluster = MembershipCluster(1, anti_entropy=True)
+    seen = []
+    cluster.nodes[1].watch_ring(lambda ring: seen.append(len(cluster.nodes[1].bootstrap.partitions)))
+    add_members(cluster, 2, 3)
+    assert set(seen) == {0}
 
 
 # --- A cluster file can create a new cluster only until a node has served with it.
