@@ -74,6 +74,18 @@ def test_a_spare_replaces_a_host_that_then_returns_and_becomes_the_next_spare(tm
             assert client.mget("a", "b") == [None, b"old"]
 
 
+def begin_plan(client, **change):
+    """False if the ring changed after the preview, as it does just after a host has stopped."""
+    plan = json.loads(client.execute_command("KV.PLAN", json.dumps(change)))
+    try:
+        client.execute_command("KV.COMMIT", plan["id"], json.dumps(change))
+    except redis.ResponseError as error:
+        if "code=preview-outdated" not in str(error):
+            raise
+        return False
+    return True
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 2])
 def test_a_spare_whose_plan_was_aborted_waits_again(tmp_path, workers):
@@ -84,9 +96,7 @@ def test_a_spare_whose_plan_was_aborted_waits_again(tmp_path, workers):
             eventually("the spare waits", lambda: "spare (ready)" in first.cli("auto-replace"))
             last.process.terminate()  # The plan waits for this host, and so cannot end before the abort.
             with first.redis() as client:
-                change = json.dumps({"kind": "join", "node": "spare"})
-                plan = json.loads(client.execute_command("KV.PLAN", change))
-                client.execute_command("KV.COMMIT", plan["id"], change)
+                eventually("the plan begins", lambda: begin_plan(client, kind="join", node="spare"))
                 eventually("all workers have joined", lambda: len(list(spare.data.rglob("store"))) == workers)
                 client.execute_command("KV.ABORT")
             eventually("its directory is emptied", (spare.data / "emptied").exists)
