@@ -143,6 +143,14 @@ def a_put_is_forwarded_to_a_replica_whose_disk_has_failed():
 
 
 @event
+def a_forwarded_put_leaves_a_busy_replica():
+    cluster = with_value(4)
+    cluster.nodes[cluster.replicas[0]].load.in_flight += NodeOptions().in_flight_requests_max
+    assert cluster.put(cluster.others[0], b"k", b"one").done
+    assert cluster.values(cluster.replicas[1], b"k") == [b"one"]
+
+
+@event
 def a_replica_cannot_read_the_record_that_a_write_replaces():
     cluster = with_value()
     cluster.kill(2)

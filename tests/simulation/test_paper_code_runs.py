@@ -13,9 +13,8 @@ from pathlib import Path
 import pytest
 
 from quorate import dynamo
-from quorate.base.options import NodeOptions
 from quorate_testing.sim.run import SimOptions, run
-from tests.simulation.rare_events import EVENTS, event, with_value
+from tests.simulation.rare_events import EVENTS
 
 FOLDER = Path(dynamo.__file__).parent
 
@@ -44,14 +43,6 @@ SCENARIOS = (
 )
 RUNS_MAX = 48
 """Each change of the code gives the seeds new schedules. So the test runs more seeds until it has seen enough."""
-
-
-@event
-def a_forwarded_put_leaves_a_busy_replica():
-    cluster = with_value(4)
-    cluster.nodes[cluster.replicas[0]].load.in_flight += NodeOptions().in_flight_requests_max
-    assert cluster.put(cluster.others[0], b"k", b"one").done
-    assert cluster.values(cluster.replicas[1], b"k") == [b"one"]
 
 
 def has_logic(function):
