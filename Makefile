@@ -216,7 +216,7 @@ headline: $(TOOLS) compile
 instructions: $(TOOLS) compile
 	$(BIN)/python -m benchmarks.request_cost.instructions $(ARGS)
 
-# Half an hour on two cores. `make sim FIRST=1 ARGS='--faults wipe,power'` chooses; build/sim.json tells what came of it.
+# Hours on two cores. `make sim FIRST=1 ARGS='--faults wipe,power'` chooses; build/sim.json tells what came of it.
 sim: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs $(SEEDS) --seconds $(SECONDS) --faults default,hosts --report build/sim.json $(ARGS)
 	$(if $(ARGS),,$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 10 --faults "default,hosts,dead host")
@@ -230,7 +230,7 @@ sim: compile
 sim-quick: compile
 	$(BIN)/quorate sim $(if $(FIRST),--seed $(FIRST)) --runs 100 --seconds 30 --report build/sim-quick.json $(ARGS)
 
-# Faults on five real processes, a few minutes; some need root, and say so. Reports go to build/.
+# Faults on five real processes, half an hour; some need root, and say so. Reports go to build/.
 trials: compile
 	for trial in kill pause slow reboot lost-host restart network disk-full clock transactions one-fault dead-hosts; do \
 	  $(BIN)/python -m quorate_testing.trials $$trial --json build/trial-$$trial.json $(ARGS) || exit 1; done
