@@ -207,6 +207,8 @@ class ClientPresence(Presence):
             # Closing with unread replies or TLS session tickets causes a reset, and a waiting client reads those.
             if not (is_partly_answered or (self._is_encrypted and not self._has_replied)):
                 return ages.data_ms
+        if has_closing_alert(transport):
+            return idle_ms - ages.data_ms  # The alert was the last data. Later packets only acknowledge replies.
         began_ms_ago = max(ages.data_ms, idle_ms) if self._is_encrypted else ages.data_ms
         if is_partly_answered and ages.sent_ms >= ages.packet_ms:
             # The last packet may only acknowledge the reply.
