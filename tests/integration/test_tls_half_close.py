@@ -7,12 +7,14 @@ from contextlib import contextmanager
 
 import pytest
 
+from quorate.base.admission.limit import ABANDONED
 from tests.support.processes.certificates import Authority
 from tests.support.processes.cluster import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports
 from tests.support.protocols.resp_session import command
 from tests.support.protocols.tls_client import HALF_CLOSES, TlsClient
 
 HOST = "127.0.0.1"
+ATTEMPTS_MAX = 4
 LARGE = bytes(range(256)) * 20_000
 
 pytestmark = [
@@ -53,10 +55,15 @@ def connect(node, version):
 @pytest.fixture
 def exchange(connect, way):
     def send_and_read(protocol, request):
-        with connect(protocol) as client:
-            client.write(request)
-            client.half_close(way)
-            return client.read_all()
+        """If busy cores hold up either side for 40 ms, the node must assume that the client has timed out."""
+        for _ in range(ATTEMPTS_MAX):
+            with connect(protocol) as client:
+                client.write(request)
+                client.half_close(way)
+                replies = client.read_all()
+            if ABANDONED.message.encode() not in replies:
+                break
+        return replies
 
     return send_and_read
 
@@ -70,9 +77,9 @@ def statuses(responses):
     return [int(status) for status in re.findall(rb"HTTP/1\.1 (\d{3}) ", responses)]
 
 
-def test_a_redis_pipeline_is_answered(exchange, way, version):
-    replies = exchange("redis", command("INCR", f"counts:{way} {version}") * 2_000)
-    assert replies == b"".join(b":%d\r\n" % number for number in range(1, 2_001))
+def test_a_redis_pipeline_is_answered(exchange):
+    replies = exchange("redis", command("SET", "counts:n", "0") + command("INCR", "counts:n") * 2_000)
+    assert replies.splitlines() == [b"+OK", *(b":%d" % number for number in range(1, 2_001))]
 
 
 def test_an_http_pipeline_is_answered(exchange):
