@@ -113,16 +113,20 @@ class Election:
             return False
         now_ms, heard_ms = self._ports.clock.monotonic_ms(), self._last_prompt_message_ms
         # Count any traffic from the leader as a sign of life, unless the leader is suspected. If this voter suspects
-        # most of the others, count it anyway: this voter is probably the slow one. Do so too while the lead keeps
-        # changing: under the load of retries, every leader is soon suspected.
+        # most of the others, or has lately been sick or far, count it anyway: this voter is probably the slow one. Do
+        # so too while the lead keeps changing: under the load of retries, every leader is soon suspected.
         backoff_ms = self._backoff_factor * BACKOFF_MS
         is_churning = self._backoff_factor >= CHURN_BACKOFF_FACTOR and now_ms - self._deposed_ms < backoff_ms
-        if is_churning or peers.usable(leader) or 2 * sum([peers.usable(voter) for voter in voters]) <= len(voters):
+        if is_churning or peers.usable(leader) or self._may_be_slow():
             heard_ms = max(heard_ms, self._ports.transport.heard_ms(leader))
         timeout_ms = max(
             self._silence_ms(), 0.0 if now_ms - self._deposed_ms > BACKOFF_RESET_MS else 2 * LEADER_SILENCE_MS
         )
         return now_ms - heard_ms < timeout_ms + peers.patience_ms((leader,)) or self.has_stalled_within(timeout_ms)
+
+    def _may_be_slow(self) -> bool:
+        voters = self._tail.voters
+        return 2 * sum([self._peers.usable(voter) for voter in voters]) <= len(voters) or self._has_fitter_follower()
 
     def is_backing_off(self) -> bool:
         """True if this voter has just stalled or lost the lead, or if another is fitter. It must then not take over,

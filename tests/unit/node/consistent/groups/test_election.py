@@ -97,6 +97,18 @@ def test_the_preferred_leader_takes_over_again_only_after_its_stalls_have_ended(
     assert leaders_of(cluster) == [1]
 
 
+@pytest.mark.parametrize("was_far", [False, True])
+def test_a_voter_that_was_far_does_not_blame_the_leader_for_late_answers(was_far):
+    cluster = group_cluster()
+    peers = cluster.nodes[2].peers
+    peers.set_demoted(2, was_far)
+    peers.set_demoted(2, False)
+    cluster.talking.add(1)
+    cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
+    write_for(cluster, 1_000, (2,))
+    assert leaders_of(cluster) == ([1] if was_far else [2])
+
+
 def test_voters_that_all_fail_as_leaders_back_off():
     cluster = group_cluster()
     cluster.drops = lambda sender, target, message: isinstance(message, LoadAsk)
