@@ -35,7 +35,9 @@ _ALL_FAR_MS: Final = (20, 105)
 """One-way delays."""
 _SLOW_SYNCS_MS: Final = (300, 700, 1_200, 1_500)
 _FLAPPING_MS: Final = 40_000
-"""This is under a minute, so the host may regain its leads only once."""
+"""This is under a minute, so a host that was demoted may regain its leads only once."""
+_UNDEMOTED_RETURNS_MAX: Final = 3
+"""A link may never be slow for long enough to demote its host, which then waits 5, 10, 20 and 40 s (`election`)."""
 _PROBES: Final = ("SET @ v", "GET @", "INCR @n", "HSET @h f v", "MULTI; INCR @m; GET @m; EXEC", "MGET @ @x", "DEL @")
 
 
@@ -105,18 +107,21 @@ class SickHostSimulation(OneFaultSimulation):
     def _flap_distance(self, workers: list[int], ends_ms: float) -> None:
         rng = self._rng
         led = [self._groups_led_by(workers)]
+        led_since_demotion: list[set[tuple[int, ...]]] = []
+
+        def pass_phase() -> None:
+            self._pass_time(rng.uniform(1_000, 8_000))
+            led.append(self._groups_led_by(workers))
+            if led_since_demotion or self._is_demoted(workers):
+                led_since_demotion.append(led[-1])
+
         while self.now_ms() < ends_ms:
             restore = self._delay(self._links_of(workers), rng.choice(_FAR_MS))
-            self._pass_time(rng.uniform(1_000, 8_000))
-            led.append(self._groups_led_by(workers))
+            pass_phase()
             restore()
-            self._pass_time(rng.uniform(1_000, 8_000))
-            led.append(self._groups_led_by(workers))
-        for voters in sorted(set().union(*led)):
-            returns = sum(voters in after - before for before, after in pairwise(led))
-            if returns > 1:
-                text = f"the flapping host {workers} took the lead of {voters} {returns} times"
-                self._violations.append(Violation(STEADY_LEAD_CHECK, text))
+            pass_phase()
+        self._check_returns(f"the flapping host {workers}", led, _UNDEMOTED_RETURNS_MAX)
+        self._check_returns(f"after its demotion, the flapping host {workers}", led_since_demotion, 1)
 
     def _move_all_hosts_apart(self, length_ms: int) -> None:
         pairs = sorted({pair for host in self._hosts for pair in self._links_of(host)})
@@ -144,6 +149,17 @@ class SickHostSimulation(OneFaultSimulation):
         self.loop.run_until(int(1000 * (self.now_ms() + duration_ms)))
 
     # --- Checks ---
+
+    def _check_returns(self, host: str, led: list[set[tuple[int, ...]]], returns_max: int) -> None:
+        for voters in sorted(set().union(*led)):
+            returns = sum(voters in after - before for before, after in pairwise(led))
+            if returns > returns_max:
+                text = f"{host} took the lead of {voters} {returns} times"
+                self._violations.append(Violation(STEADY_LEAD_CHECK, text))
+
+    def _is_demoted(self, workers: list[int]) -> bool:
+        nodes = {number: self.cluster.machines[number].node for number in workers}
+        return all(node is not None and number in node.peers.detector.demoted for number, node in nodes.items())
 
     def _groups_led_by(self, workers: list[int]) -> set[tuple[int, ...]]:
         nodes = [self.cluster.machines[number].node for number in workers]
