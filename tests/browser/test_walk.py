@@ -401,6 +401,16 @@ def test_the_banner_gives_the_nodes_advice_only_for_faults_that_were_not_request
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("tokens", "level"), [(0, "info"), (4, "warning")])
+def test_the_banner_raises_no_alarm_while_a_node_joins_that_was_added_long_ago(page, tokens, level):
+    status = status_under(["n1", "n2", "n3"], lambda one, other: one == "n3", {("n1", "n3"): {"sign": "refused"}})
+    status["members"][2]["tokens"] = tokens
+    processes = [{"name": "n3", "state": "starting", "request": {"action": "add", "unix_ms": 0}}]
+    found = page.driver.execute_async_script(EXPLAIN, status | {"warnings": [], "processes": processes})
+    assert found["level"] == level
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("senders", "level"), [(["n3"], "info"), (["n2"], "warning"), (["n2", "n3"], "warning")])
 def test_the_banner_raises_no_alarm_while_a_healed_node_delivers_its_hints(page, senders, level):
     status = status_under(["n1", "n2", "n3"], lambda one, other: False)

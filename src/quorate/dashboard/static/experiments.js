@@ -29,7 +29,10 @@ export function explainFaults(cluster, cutByWalk) {
   const away = processes.filter(({ state, request }) =>
     state === "ended" ? request?.action === "kill" : FAULTS[state],
   );
-  const returning = processes.filter((one) => !FAULTS[one.state] && isRecent(one, RETURN_MS));
+  // A new node becomes a member before it listens, however long it has waited to join.
+  const isJoining = ({ name, request }) =>
+    request?.action === "add" && cluster.members.some((one) => one.name === name && !one.tokens);
+  const returning = processes.filter((one) => !FAULTS[one.state] && (isRecent(one, RETURN_MS) || isJoining(one)));
   const names = [...away, ...returning].map(({ name }) => name);
   const { faults, sides } = cluster.network;
   const real = faults.filter((fault) => !followsFrom(names, fault, sides));
