@@ -236,15 +236,12 @@ class TestListings:
         assert self.judge([b"other"], put(b"one", {A: 1})) == [Check.LISTING, Check.LISTING]
 
 
-def test_an_old_tombstone_that_a_put_replaces_with_a_live_value_does_not_count_as_collected():
-    newer = value(3 << 48 | 5, 1, b"new", at_ms=30)
-    clock = {A: 2, B: 1, newer.actor: 1}
-    for others, ages_ms in (([value(B, 1, b"old")], {}), ([], {b"carts": 100})):
+def test_a_tombstone_beside_a_later_value_counts_as_collected_unless_a_second_round_has_replaced_it():
+    both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"new", at_ms=30)])
+    for replaced, buckets in ({A: 2}, []), ({A: 1}, [b"carts"]):
         tombstones = ThreeReplicas().tombstones
-        tombstones.wall_ms = lambda: 120
-        old = Record(clock, [tombstone(A, 2, 20), *others, newer])
-        tombstones.check_shrunk_record(1, KEY, old, Record(clock, [newer]), replaced={A: 2, B: 1})
-        assert (tombstones.youngest_collected_ms(), tombstones.violations) == (ages_ms, [])
+        tombstones.check_shrunk_record(1, KEY, both, Record(both.clock, both.siblings[1:]), replaced)
+        assert (list(tombstones.youngest_collected_ms()), tombstones.violations) == (buckets, [])
 
 
 def test_a_clock_that_is_set_back_changes_the_age_of_no_collected_tombstone():

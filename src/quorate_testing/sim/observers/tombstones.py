@@ -135,8 +135,9 @@ class CollectedTombstones:
         """The operation ids of writes that were superseded by a kept or collectable sibling, and may be dropped."""
         for sibling in gone:
             since_ms = dead_since_ms(sibling)
+            is_replaced = bool(replaced and covers(replaced, sibling.dot))
             if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_operation_ids(sibling)):
-                if replaced and covers(replaced, sibling.dot):
+                if is_replaced:
                     continue
                 if is_settled or (is_loser(sibling) and sibling not in without_losers(_siblings_as_read(old))):
                     buried[sibling.dot] = sibling
@@ -144,9 +145,6 @@ class CollectedTombstones:
                 early = f"dead since {since_ms}, the horizon is {horizon_ms}" if since_ms else "which lives"
                 self.violations.append(Violation(Check.TOMBSTONES, f"n{member} dropped {sibling} of {key!r}, {early}"))
             # While a clock runs ahead, a sibling that a put has just replaced can seem old enough to be collected.
-            # A change that also drops a live sibling counts as such a put.
-            may_be_replaced = bool(replaced and covers(replaced, sibling.dot))
-            is_replaced = may_be_replaced and (alive or not _is_latest_tombstone(sibling, new))
             if since_ms <= horizon_ms and not is_replaced:
                 true_ms = self._now_us() // 1_000 - (self.wall_ms() - since_ms)
                 self._deaths.setdefault(bucket_of_storage_key(key), set()).add((since_ms, true_ms))
@@ -246,12 +244,6 @@ class CollectedTombstones:
     def excuses(self, key: bytes, dot: Dot, until_us: int) -> bool:
         """True if a record that covered `dot` was collected by `until_us`, so a read is allowed to miss `dot`."""
         return any(time_us <= until_us and covers(clock, dot) for time_us, clock in self.removals.get(key, ()))
-
-
-def _is_latest_tombstone(sibling: Sibling, kept: Record | None) -> bool:
-    """True for a tombstone, unless `kept` has a later one."""
-    later = [one for one in kept.siblings if one.time > sibling.time] if kept is not None else []
-    return sibling.kind == TOMBSTONE and not any(one.kind == TOMBSTONE for one in later)
 
 
 def _is_conflict_resolution(old: Record, new: Record) -> bool:
