@@ -1,6 +1,7 @@
 """A client stays usable if an exception, such as Ctrl-C, interrupts a call before any of its instructions."""
 
 import asyncio
+import dis
 import gc
 import signal
 import socket
@@ -20,6 +21,9 @@ import quorate.aio
 from quorate.client.connections.interruptible import receive
 from quorate.client.connections.sockets import Connection
 from tests.support.protocols.client_fakes import NEVER_REPLY, FakeCluster
+
+NOT_TAKEN = dis.opmap["NOT_TAKEN"]
+"""A marker for profilers. No signal handler runs there, so the compiler may leave it out of a `try` block."""
 
 
 class Interrupted(BaseException):
@@ -42,7 +46,7 @@ def interrupt_at_instruction(
                 return None
             frame.f_trace = trace  # Without it, Python reports no instruction of a function's first call.
             frame.f_trace_opcodes = True
-        elif event == "opcode":
+        elif event == "opcode" and frame.f_code.co_code[frame.f_lasti] != NOT_TAKEN:
             left -= 1
             if left < 0:
                 sys.settrace(None)
