@@ -79,7 +79,7 @@ def statuses(responses):
 
 def test_a_redis_pipeline_is_answered(exchange):
     replies = exchange("redis", command("SET", "counts:n", "0") + command("INCR", "counts:n") * 2_000)
-    assert replies.splitlines() == [b"+OK", *(b":%d" % number for number in range(1, 2_001))]
+    assert replies == b"+OK\r\n" + b"".join(b":%d\r\n" % number for number in range(1, 2_001))
 
 
 def test_an_http_pipeline_is_answered(exchange):
